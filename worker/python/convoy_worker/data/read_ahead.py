@@ -1,6 +1,6 @@
-"""Prepares the next batch on a background thread while the current one is being computed.
+"""Prepares the next batches on a background thread while the current ones are being computed.
 
-With a GPU, the thread reads the batch into pinned memory and uploads it on a second CUDA stream.
+With a GPU, the thread reads a batch into pinned memory and uploads it on a second CUDA stream.
 """
 
 import _thread
@@ -16,9 +16,6 @@ import torch
 from torch import Tensor
 
 from convoy_worker.data.datasets import BatchSource, map_leaves, to_device
-
-# Room for the batch that is about to be fetched, and the one after it.
-MAX_PREPARED_BATCHES = 2
 
 
 class PreparedBatch:
@@ -46,6 +43,8 @@ class ReadAhead:
             self.compute_stream = torch.cuda.current_stream()
             self.upload_stream = torch.cuda.Stream()
         self.prepared: dict[BatchSource, PreparedBatch] = {}
+        # How many batches are fetched together. With ranks, those are all of a step's.
+        self.batches_at_once = 1
         self.tasks: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
         # Use `_thread`, because without the stack frames of `threading`, an idle thread does not
         # appear in `convoy stack`.
@@ -55,7 +54,8 @@ class ReadAhead:
         """`source` must be safe to call from another thread."""
         if source in self.prepared:
             return
-        if len(self.prepared) == MAX_PREPARED_BATCHES:
+        # Keep the batches that are about to be fetched, and as many after them.
+        while len(self.prepared) >= 2 * self.batches_at_once:
             # Drop the oldest batch. It was never fetched, because the job's workers have changed
             # since.
             del self.prepared[next(iter(self.prepared))]

@@ -181,7 +181,7 @@ class RankChecks(Checks):
         # An interrupted step leaves the gradients that it has applied, which must not count.
         state = work.local.state
         drop_all_but_pending(state.named_parameters(), state.optimized_parameters())
-        plan = plan_memory(work.local, activations)
+        plan = plan_memory(work.local, activations, self.ranks.unchanged_frozen_weights(work.local))
         max_ranks = plan.max_ranks()
         script = self.replica.script
         if plan.rank_bytes >= 1e6:

@@ -21,7 +21,8 @@ from convoy_worker.diagnostics.observer import Observer, is_finite
 from convoy_worker.distributed.peers import MissingRank, Peers
 from convoy_worker.distributed.rank import RankObserver
 from convoy_worker.ranks.local_ranks import LocalRank
-from convoy_worker.ranks.replica import RankReplica, are_weights_finite
+from convoy_worker.ranks.readout import is_state_finite
+from convoy_worker.ranks.replica import RankReplica
 from convoy_worker.ranks.step import StepResult, Work
 from convoy_worker.tensors.compilation import without_compilation
 
@@ -70,7 +71,7 @@ class RankInspection(Inspection):
 
 
 def is_step_finite(result: StepResult, local: LocalRank) -> bool:
-    return is_finite(result.loss) and are_weights_finite(local) and local.state.has_finite_buffers()
+    return is_finite(result.loss) and is_state_finite(local.state)
 
 
 class PassRecorder(RankObserver):

@@ -25,6 +25,7 @@ from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import ScriptError, noting
 from convoy_worker.process.known_errors import Note
+from convoy_worker.ranks.frozen import NOTHING_UNCHANGED, Checksums, Comparison
 from convoy_worker.ranks.originals import is_mutable
 from convoy_worker.ranks.snapshot import Recipe, Snapshot
 from convoy_worker.ranks.state import Captured, RankState
@@ -34,7 +35,8 @@ from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.state.encoding import JSON_NAME, Encoder
 from convoy_worker.state.schedules import follows_metric
-from convoy_worker.tensors.packing import digest
+from convoy_worker.tensors.gpu import Downloads
+from convoy_worker.tensors.packing import Tensors, digest
 
 REPEATED_SETUP_NOTE = Note(
     "setup() or model() runs again for each new rank, even after training has started",
@@ -55,6 +57,8 @@ class LocalRank:
     version: int | None = None
     # Whether the state is still exactly as `setup()` returned it.
     is_as_built: bool = True
+    # Those of the frozen weights; None until the rank is first restored.
+    checksums: Checksums | None = None
 
     def mark_changed(self) -> None:
         """Invalidates the rank, so that the next `LocalRanks.get` restores it."""
@@ -109,10 +113,16 @@ class LocalRanks:
             optimizers=digest([captured.shared[JSON_NAME]]),
             settings=digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]),
         )
-        self.snapshot = Snapshot(Rank.world.size, Rank.world.device, state.order, recipe)
+        trained = {id(weight) for weight in state.optimized_parameters() if weight.requires_grad}
+        frozen = {
+            name: weight for name, weight in captured.weights.items() if id(weight) not in trained
+        }
+        self.snapshot = Snapshot(Rank.world.size, Rank.world.device, state.order, recipe, frozen)
         no_other_workers = Peers([0], Rank.world.device)
-        update = self.snapshot.prepare({0: captured}, is_shadow=False, peers=no_other_workers)
-        self.snapshot.commit(update)
+        update = self.snapshot.prepare(
+            {0: captured}, is_shadow=False, peers=no_other_workers, downloads=Downloads()
+        )
+        self.snapshot.replace(update, {})
 
     def get(self, index: int) -> LocalRank:
         """Returns the rank, after building it or restoring it from the snapshot as needed."""
@@ -145,12 +155,67 @@ class LocalRanks:
         return local
 
     def restore(self, local: LocalRank, private: dict[str, Tensor]) -> None:
+        stored = Captured(self.snapshot.weights, self.snapshot.shared, private)
         with local.rank.activated():
-            local.state.restore(Captured(self.snapshot.weights, self.snapshot.shared, private))
+            # An unchanged frozen weight is loaded from itself, which saves an upload from the host.
+            unchanged = self.unchanged_frozen_weights(local)
+            local.state.restore(stored._replace(weights=stored.weights | unchanged))
+            earlier = local.checksums
+            latest = self.take_checksums(local)
+            # That goes wrong if a module resets its weights before it loads them.
+            if earlier and not latest.agrees_with(earlier, unchanged):
+                local.state.restore(stored)
+                self.take_checksums(local)
         if not self.snapshot.keeps_gradients:
             # Clear the accumulated gradients just restored; see `Snapshot.drop_gradients`.
             pending_gradients.restore(local.state.named_parameters(), {})
         local.is_as_built = False
+
+    def take_checksums(self, local: LocalRank) -> Checksums:
+        """The rank's weights must equal the snapshot's."""
+        frozen = self.snapshot.frozen
+        local.checksums = Checksums(frozen, local.state.weights() if frozen.tensors else {})
+        return local.checksums
+
+    def mark_committed(self, local: LocalRank) -> None:
+        """Makes a rank valid without a restore, since it already has the snapshot's state."""
+        if not self.checksums_of(local):
+            self.take_checksums(local)
+        local.version = self.snapshot.version
+
+    def checksums_of(self, local: LocalRank) -> Checksums | None:
+        """None if they don't belong to the snapshot's present frozen weights."""
+        checksums = local.checksums
+        is_current = checksums and checksums.version == self.snapshot.frozen.version
+        return checksums if is_current else None
+
+    def compare_frozen(
+        self, local: LocalRank, weights: Tensors, downloads: Downloads
+    ) -> Comparison:
+        """Starts comparing the rank's frozen weights with the snapshot's."""
+        checksums = self.checksums_of(local)
+        return checksums.compare(weights, downloads) if checksums else NOTHING_UNCHANGED
+
+    def unchanged_frozen_weights(self, local: LocalRank) -> Tensors:
+        """The rank's own tensors for the frozen weights that equal the snapshot's."""
+        if not self.snapshot.frozen.tensors:
+            return {}
+        weights = local.state.weights()
+        downloads = Downloads()
+        comparison = self.compare_frozen(local, weights, downloads)
+        downloads.wait()
+        return {name: weights[name] for name in comparison.unchanged_names()}
+
+    def state_tensors(self, engine: str) -> Tensors:
+        """`Snapshot.tensors`, but with the frozen weights of a valid rank if there is one. Hashing
+        or sending those needs no upload.
+        """
+        tensors = self.snapshot.tensors(engine)
+        for _, local in sorted(self.built.items()):
+            if local.version == self.snapshot.version and local.checksums:
+                frozen = local.checksums.weights
+                return tensors | {name: weight.detach() for name, weight in frozen.items()}
+        return tensors
 
     def build_first(self) -> LocalRank:
         """Builds rank 0. If its state includes mutable globals, builds it again, so that it has its

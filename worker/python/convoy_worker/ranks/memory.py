@@ -14,7 +14,7 @@ from torch import Tensor
 from convoy_worker.distributed.process_group import outside_graphs
 from convoy_worker.distributed.rank import Rank, RankObserver
 from convoy_worker.ranks.local_ranks import LocalRank
-from convoy_worker.tensors.packing import storage_address
+from convoy_worker.tensors.packing import Tensors, storage_address
 
 # The node's agent sets this variable to the worker's share of the node's memory; see
 # `convoy_data::MEMORY_VARIABLE`.
@@ -99,9 +99,10 @@ class MemoryPlan(NamedTuple):
         return ranks if total and ranks < Rank.world.size else None
 
 
-def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
+def plan_memory(local: LocalRank, activations: Activations, frozen: Tensors) -> MemoryPlan:
     """`local` must have run a step, so that its optimizers have their state. If that step only
-    accumulated gradients, the size of the state is estimated.
+    accumulated gradients, the size of the state is estimated. `frozen` are the weights of which the
+    snapshot needs only a copy on the host.
     """
     captured = local.state.capture()
     # The parameters whose gradients no optimizer has applied yet. All others have no gradient,
@@ -119,6 +120,8 @@ def plan_memory(local: LocalRank, activations: Activations) -> MemoryPlan:
     # updated, it holds both the old and the new *private* part, which is all but the weights,
     # optimizers and schedulers.
     snapshot_bytes = state_bytes + total_bytes(captured.private.values())
+    if Rank.world.device.type != "cpu":
+        snapshot_bytes -= total_bytes(frozen.values())
     # Accumulated gradients may differ on every rank, and the snapshot holds them all. Non-finite
     # ones don't count: they only mean that a GradScaler skipped its update.
     gradients = [parameter.grad for parameter in pending if parameter.grad is not None]

@@ -40,14 +40,15 @@ from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.ranks.fork import load_with_own_schedules
 from convoy_worker.ranks.libraries import installation
 from convoy_worker.ranks.local_ranks import LocalRank, LocalRanks
+from convoy_worker.ranks.readout import Readout
 from convoy_worker.ranks.shorthand import Shorthand
 from convoy_worker.ranks.snapshot import Recipe, Update
+from convoy_worker.ranks.state import Captured
 from convoy_worker.ranks.step import RankProgress, StepResult, TrainedStep, Work, parse_result
 from convoy_worker.state.encoding import JSON_NAME
-from convoy_worker.tensors.bucket_sums import magnitudes_of
-from convoy_worker.tensors.gpu import read_vectors
+from convoy_worker.tensors.compilation import turn_off_cuda_graphs
+from convoy_worker.tensors.gpu import Downloads
 from convoy_worker.tensors.packing import Tensors
-from convoy_worker.training.logged_values import read_with_values
 from convoy_worker.training.replica import AUTOCAST_TYPES, Replica
 
 # The JSON part of a rank's state is encoded and sent in every step, so warn if it exceeds this
@@ -65,6 +66,8 @@ class RankReplica(Replica):
         warn = self.warning_log.warn
         join_world(World(self.data_shards, self.device, self.is_bitwise, script, warn))
         data_parallel.install()
+        if self.device.type != "cpu" and self.data_shards > 1:
+            turn_off_cuda_graphs(warn)
         installation.install(has_own_loop=self.python.get("form") == "step")
 
     def adapt_script(self) -> None:
@@ -122,7 +125,7 @@ class RankReplica(Replica):
         return self.shorthand.monitors if self.shorthand else []
 
     def state_tensors(self, engine: str) -> Tensors:
-        return self.ranks.snapshot.tensors(engine)
+        return self.ranks.state_tensors(engine)
 
     def load_state(self, tensors: Tensors, is_fork: bool) -> str:
         """Loads a checkpoint or another worker's state into the snapshot, and returns Rust's part.
@@ -169,6 +172,7 @@ class RankReplica(Replica):
         self.evaluated = None
         self.ranks.capacity = max(self.ranks.capacity, len(indexes))
         self.ranks.keep_only(indexes)
+        self.read_ahead.batches_at_once = len(indexes)
         # Retain freed memory only for a single rank. Several ranks have one thread each, and every
         # thread's heap would stay at its peak size.
         self.heap.set_retaining(self.device.type == "cpu" and len(indexes) == 1)
@@ -205,10 +209,25 @@ class RankReplica(Replica):
             return TrainedStep([math.nan], [], [], False, 0.0, [])
         finally:
             first.rank.is_shadow = False
-        # The weights and optimizers are equal on all ranks, so only the first rank's are captured.
-        captured = {
-            work.shard: work.local.state.capture(with_shared=work is works[0]) for work in works
-        }
+        captured = self.capture(works)
+        # `prepare` waits for all of these at once.
+        downloads = Downloads()
+        readout = Readout(results, [work.local.state for work in works], downloads)
+        frozen = self.ranks.compare_frozen(first, captured[works[0].shard].weights, downloads)
+        update = self.ranks.snapshot.prepare(captured, is_shadow, peers, downloads)
+        self.update = update._replace(unchanged=frozen.unchanged_names())
+        # In "fast" mode, a shadow's private part may differ from that of the real rank 0, which
+        # the snapshot gets. The shadow then stays invalid, and is restored before the next step.
+        self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]
+        return readout.finish(first.rank.learning_rate or 0.0, trace)
+
+    def capture(self, works: list[Work]) -> dict[int, Captured]:
+        captured = {}
+        for work in works:
+            state = work.local.state
+            # The optimizers are equal on all ranks, so only the first rank's are captured. The
+            # members are still as `end_step` has listed them.
+            captured[work.shard] = state.capture(work is works[0], state.listed_members)
         if len(captured[works[0].shard].private[JSON_NAME]) > LARGE_JSON_BYTES:
             self.warning_log.warn(
                 Code.MACHINE_RESOURCES,
@@ -216,29 +235,7 @@ class RankReplica(Replica):
                 "training",
                 "keep running sums or a single tensor instead",
             )
-        self.update = self.ranks.snapshot.prepare(captured, is_shadow, peers)
-        # In "fast" mode, a shadow's private part may differ from that of the real rank 0, which
-        # the snapshot gets. The shadow then stays invalid, and is restored before the next step.
-        self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]
-        by_sample = [result.samples for result in results if result.samples]
-        losses, logged = read_with_values(
-            [result.loss.reshape(1) for result in results], [result.logged for result in results]
-        )
-        # Per-sample results are reported only if every rank of this worker has them.
-        sample_lists: list[tuple[list[Any], ...]] = []
-        if len(by_sample) == len(results):
-            sample_lists = [tuple(read_vectors(list(samples))) for samples in by_sample]
-        is_finite = are_weights_finite(first)
-        if is_finite:
-            is_finite = all(work.local.state.has_finite_buffers() for work in works)
-        return TrainedStep(
-            losses=[loss for (loss,) in losses],
-            logged=logged,
-            samples=sample_lists,
-            are_weights_finite=is_finite,
-            learning_rate=first.rank.learning_rate or 0.0,
-            trace=trace,
-        )
+        return captured
 
     def fetch_work(self, shard: int, source: BatchSource, samples: int) -> Work:
         local = self.ranks.get(shard)
@@ -262,8 +259,7 @@ class RankReplica(Replica):
         self.ranks.snapshot.commit(self.update)
         self.update = None
         for local in self.stepped:
-            # The rank already has the committed state, so it is valid without a restore.
-            local.version = self.ranks.snapshot.version
+            self.ranks.mark_committed(local)
         self.stepped = []
 
     def skip(self) -> None:
@@ -304,7 +300,11 @@ class RankReplica(Replica):
     def run_step(self, work: Work, progress: RankProgress) -> StepResult:
         work.local.rank.updated = []
         work.local.seeder.seed("shard", progress.step, work.shard)
-        with self.noting_failure(work.shard), self.debugging(work.shard):
+        with (
+            self.noting_failure(work.shard),
+            self.debugging(work.shard),
+            work.local.unsaved.watching(),
+        ):
             return self.call_step(work, progress)
 
     def call_step(self, work: Work, progress: RankProgress) -> StepResult:
@@ -385,12 +385,3 @@ def after_update(optimizer: Any, *_: Any) -> None:
     pending_gradients.mark_as_used(optimizer)
     if Rank.current.is_in_step and optimizer not in Rank.current.updated:
         Rank.current.updated.append(optimizer)
-
-
-def are_weights_finite(local: LocalRank) -> bool:
-    trained = [
-        parameter
-        for _, parameter in local.state.named_parameters()
-        if parameter.requires_grad and parameter.is_floating_point() and parameter.numel()
-    ]
-    return all(map(math.isfinite, magnitudes_of(trained)))

@@ -3,21 +3,23 @@ after the last complete step. It holds one copy of the weights and the *shared* 
 schedulers), which are equal on all ranks, and each rank's *private* part (everything else).
 
 A step may change the ranks' own models in any way. If it fails, they are restored from the
-snapshot. A worker that takes over another worker's rank also loads it from here.
+snapshot. A worker that takes over another worker's rank also loads it from here. Large weights that
+no step changes are kept in host memory; see `frozen`.
 
 **Invariant:** the snapshot changes only after all reductions of a step are complete.
 """
 
-import json
+from collections.abc import Collection
 from typing import Any, NamedTuple
 
 import torch
-from torch import Tensor
 
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.process.errors import StateMismatch
+from convoy_worker.ranks.frozen import FrozenCopies
+from convoy_worker.ranks.private_parts import PrivatePart, Splitter, collect_large, gather
 from convoy_worker.ranks.state import Captured
-from convoy_worker.state.encoding import Decoder, Encoder
+from convoy_worker.state.encoding import JSON_NAME, Decoder, Encoder
 from convoy_worker.state.format import (
     MODEL_PREFIX,
     RANKS_VERSION,
@@ -25,36 +27,13 @@ from convoy_worker.state.format import (
     check_shapes,
     check_version,
 )
-from convoy_worker.state.handover import Handover
-from convoy_worker.tensors.gpu import digest_on
-from convoy_worker.tensors.packing import (
-    DTYPE_NAMES,
-    DTYPES,
-    Tensors,
-    flat_bytes,
-    pack_text,
-    unpack,
-    unpack_text,
-    words_for,
-)
-
-# A private tensor of at least this size is keyed by its digest, and sent only to workers that lack
-# that content. A queue or an image pool often stays unchanged or is equal on all ranks. Smaller
-# tensors are sent in every step.
-LARGE_BYTES = 1 << 16
+from convoy_worker.tensors.copying import Copies, without
+from convoy_worker.tensors.gpu import Downloads
+from convoy_worker.tensors.packing import DTYPES, Tensors, unpack
 
 SHARED_PREFIX = "state.shared."
 RANK_PREFIX = "state.rank."
 LARGE_PREFIX = "state.large."
-
-
-class PrivatePart(NamedTuple):
-    """One rank's private part. The bytes of its large tensors are in `Snapshot.large`."""
-
-    # The small tensors; see `packing.pack`.
-    packed: Tensor
-    # The [key, dtype, shape] of each large tensor, by name.
-    large: dict[str, list[Any]]
 
 
 class Recipe(NamedTuple):
@@ -76,19 +55,29 @@ class Update(NamedTuple):
     private: dict[int, PrivatePart]
     # The bytes of the large tensors that the snapshot lacks, by key.
     large: Tensors
+    # The frozen weights that a step has left unchanged, and that `commit` therefore doesn't copy.
+    unchanged: Collection[str] = ()
 
 
 class Snapshot:
-    def __init__(self, ranks: int, device: torch.device, order: list[str], recipe: Recipe) -> None:
+    def __init__(
+        self, ranks: int, device: torch.device, order: list[str], recipe: Recipe, frozen: Tensors
+    ) -> None:
+        """`frozen` are the weights that steps are not expected to change. Call `replace` next."""
         self.device = device
         # The order of the optimizers' parameters, which a loaded state must match.
         self.order = order
         self.recipe = recipe
         self.weights: Tensors = {}
         self.shared: Tensors = {}
+        # These hold the memory of `weights` and `shared`.
+        self.frozen = FrozenCopies(frozen, device)
+        self.weight_copies = Copies()
+        self.shared_copies = Copies()
+        self.splitter = Splitter(device)
         # Each rank's private part; None for a rank whose state is still as `setup()` leaves it.
         self.private: list[PrivatePart | None] = [None] * ranks
-        # The bytes of the large private tensors, by key; see `LARGE_BYTES`.
+        # The bytes of the large private tensors, by key; see `private_parts`.
         self.large: Tensors = {}
         # The metrics of the latest evaluation.
         self.metrics: dict[str, float] = {}
@@ -99,54 +88,30 @@ class Snapshot:
         # out of date. The number is local to this process, and is not saved.
         self.version = 0
 
-    def prepare(self, captured: dict[int, Captured], is_shadow: bool, peers: Peers) -> Update:
+    def prepare(
+        self, captured: dict[int, Captured], is_shadow: bool, peers: Peers, downloads: Downloads
+    ) -> Update:
         """Exchanges the private parts of all ranks with the other workers, without changing the
         snapshot. `captured` holds this worker's ranks by index; its first entry supplies the
         weights and the shared part. A *shadow*, the copy of rank 0 that a spare worker runs, only
-        receives.
+        receives. This also waits for `downloads`.
         """
-        own_large: Tensors = {}
-        own = {rank: self.split(state.private, own_large) for rank, state in captured.items()}
-        # Each rank sends two vectors: its small tensors, and the descriptions of its large ones.
-        vectors = {
-            rank: [part.packed, pack_text(json.dumps(part.large) if part.large else "")]
-            for rank, part in own.items()
+        own = {
+            rank: self.splitter.split(state.private, downloads) for rank, state in captured.items()
         }
-        gathered = peers.gather_words({} if is_shadow else vectors, 2)
-        private = {
-            rank: PrivatePart(packed, json.loads(unpack_text(large) or "{}"))
-            for rank, (packed, large) in gathered.items()
-        }
-        # The lowest rank that has a new tensor provides it.
-        providers: dict[str, int] = {}
-        for rank, part in private.items():
-            for key, _, _ in part.large.values():
-                if key not in self.large:
-                    providers.setdefault(key, rank)
-        provided = {key for key, rank in providers.items() if rank in own and not is_shadow}
-        # The new tensors that this worker has itself. It receives the others below.
-        large = {key: flat_bytes(own_large[key]).clone() for key in providers if key in own_large}
+        private = gather({} if is_shadow else own, self.private, peers, downloads)
+        large = collect_large(own, private, self.large, is_shadow, peers)
         first = next(iter(captured.values()))
-        received = exchange_missing(list(providers), large, provided, peers)
-        return Update(first.weights, first.shared, private, large | received)
-
-    def split(self, tensors: Tensors, large: Tensors) -> PrivatePart:
-        """Packs the small tensors, and adds the large ones to `large` under their keys."""
-        small = {}
-        descriptions = {}
-        for name, tensor in tensors.items():
-            if tensor.nbytes < LARGE_BYTES:
-                small[name] = tensor
-                continue
-            key = f"{digest_on(tensor.device, [tensor])}-{tensor.nbytes}"
-            large[key] = tensor
-            descriptions[name] = [key, DTYPE_NAMES[tensor.dtype], list(tensor.shape)]
-        packed = torch.cat(list(Handover(self.device).outgoing(small)))
-        return PrivatePart(packed, descriptions)
+        return Update(first.weights, first.shared, private, large)
 
     def commit(self, update: Update) -> None:
-        self.weights = copy_into(self.weights, update.weights)
-        self.shared = copy_into(self.shared, update.shared)
+        self.frozen.keep_only(update.unchanged)
+        frozen = self.frozen.tensors
+        self.weight_copies.update(without(update.weights, frozen))
+        self.weights = self.weight_copies.tensors | frozen
+        # The JSON's length often changes, which would change the layout of the copies.
+        self.shared_copies.update(without(update.shared, [JSON_NAME]))
+        self.shared = self.shared_copies.tensors | {JSON_NAME: update.shared[JSON_NAME].clone()}
         for rank, part in update.private.items():
             self.private[rank] = part
         known = self.large | update.large
@@ -233,37 +198,8 @@ class Snapshot:
         """Like `commit`, but keeps nothing of the ranks that `update` lacks."""
         self.private = [None] * len(self.private)
         self.metrics = metrics
-        self.commit(update)
-
-
-def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: Peers) -> Tensors:
-    """Exchanges the large tensors that any worker lacks, and returns those that this one lacked.
-    Each key has exactly one providing worker; this one provides those in `provided`.
-    """
-    if not keys:
-        return {}
-    is_lacked = torch.tensor([key not in own for key in keys], dtype=torch.int32, device="cpu")
-    peers.reduce(is_lacked, "max")
-    # A key ends with the tensor's size in bytes; see `Snapshot.split`.
-    sizes = {
-        key: int(key.rpartition("-")[2])
-        for key, is_lacked_anywhere in zip(keys, is_lacked.tolist(), strict=True)
-        if is_lacked_anywhere
-    }
-    if not sizes:
-        return {}
-    lengths = [words_for(size) for size in sizes.values()]
-    words = torch.zeros(sum(lengths), dtype=torch.int64, device=peers.device)
-    parts = {
-        key: part.view(torch.uint8)[: sizes[key]]
-        for key, part in zip(sizes, words.split(lengths), strict=True)
-    }
-    for key in provided.intersection(parts):
-        parts[key].copy_(own[key])
-    # Only the provider fills a part and the others leave zeros, so the sum is the provider's bytes.
-    peers.reduce(words)
-    # Copy each part, because a view would keep the whole buffer alive.
-    return {key: part.clone() for key, part in parts.items() if key not in own}
+        self.frozen.load(update.weights)
+        self.commit(update._replace(unchanged=self.frozen.tensors))
 
 
 def with_prefix(tensors: Tensors, prefix: str) -> Tensors:
@@ -272,35 +208,3 @@ def with_prefix(tensors: Tensors, prefix: str) -> Tensors:
         for name, tensor in tensors.items()
         if name.startswith(prefix)
     }
-
-
-@torch.no_grad()
-def copy_into(previous: Tensors, tensors: Tensors) -> Tensors:
-    """Copies `tensors`, reusing the memory of `previous`. Tied tensors stay tied."""
-    # `copies` maps the id of each source to its copy. `used` holds the ids of those copies, so that
-    # no memory of `previous` is given out twice.
-    copies: dict[int, Tensor] = {}
-    used: set[int] = set()
-    sources = []
-    for name, tensor in tensors.items():
-        if id(tensor) in copies:
-            continue
-        copy = previous.get(name)
-        if copy is None or id(copy) in used or layout_of(copy) != layout_of(tensor):
-            copy = torch.empty_like(tensor)
-        copies[id(tensor)] = copy
-        used.add(id(copy))
-        sources.append(tensor)
-    # Group the copies by dtype and device, so that each group takes a single GPU kernel.
-    pairs: dict[tuple[Any, Any], tuple[list[Tensor], list[Tensor]]] = {}
-    for source in sources:
-        targets, values = pairs.setdefault((source.dtype, source.device), ([], []))
-        targets.append(copies[id(source)])
-        values.append(source)
-    for targets, values in pairs.values():
-        torch._foreach_copy_(targets, values)
-    return {name: copies[id(tensor)] for name, tensor in tensors.items()}
-
-
-def layout_of(tensor: Tensor) -> tuple[Any, ...]:
-    return tensor.dtype, tensor.device, tensor.shape, tensor.stride()

@@ -20,9 +20,11 @@ from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.ranks.encoding import RankDecoder, RankEncoder
 from convoy_worker.ranks.libraries.state import LibraryState
+from convoy_worker.ranks.members import Members
+from convoy_worker.ranks.moments import EncodedMoments, SharedEncoder
 from convoy_worker.ranks.state_parts import StateParts, is_scheduler, join
-from convoy_worker.ranks.state_values import StateValues, is_data
-from convoy_worker.ranks.structure import Structure, require_same_structure, structure_of
+from convoy_worker.ranks.state_values import StateValues
+from convoy_worker.ranks.structure import StructureCheck
 from convoy_worker.state.encoding import Decoder, Encoder
 from convoy_worker.state.flags import Flags
 from convoy_worker.state.format import MODEL_PREFIX, check_dtypes, check_shapes, load_entries
@@ -84,6 +86,9 @@ class RankState:
         }
         for module in modules.values():
             size_weight_quantizers(module)
+        # The latest result of `members`.
+        self.listed_members = Members(self.modules, self.parameters)
+        self.encoded_moments: dict[str, EncodedMoments] = {}
         # The `training` and `requires_grad` flags within each module.
         self.flags = {path: Flags(module) for path, module in modules.items()}
         # `Snapshot` stores this list, and checks that a loaded state has the same one.
@@ -94,7 +99,7 @@ class RankState:
         # The paths of objects that can't be stored. A restored rank keeps the ones from its own
         # `setup()`.
         self.constant_paths = set(RankEncoder(self.describe().private).objects)
-        self.initial_structure = self.structure()
+        self.structure = StructureCheck(self.optimizers, self.members())
         # The buffers that must stay finite. Others, such as attention masks, contain infinities
         # from the start, and an empty one may get them when a quantizer resizes it.
         self.finite_buffers = {
@@ -115,15 +120,6 @@ class RankState:
                         hint="clone() it, or read it from the module in each step",
                     )
 
-    def constants(self) -> dict[str, Any]:
-        """The entries that are not saved, such as functions and library objects, by path."""
-        entries = {
-            join(path, key): value
-            for path, values in self.initial.values.items()
-            for key, value in values.items()
-        }
-        return {f"state.{path}": value for path, value in entries.items() if not is_data(value)}
-
     def saved_ids(self) -> set[int]:
         """The ids of objects that are saved with the state, even if a module also holds them. The
         checks skip these when they search for unsaved attributes.
@@ -132,29 +128,24 @@ class RankState:
         saved = [*originals, *self.schedulers.values(), *self.others.values()]
         return {id(value) for value in saved + self.libraries.objects()}
 
-    def has_finite_buffers(self) -> bool:
-        buffers = [
-            buffer.flatten() for name, buffer in self.named_buffers() if name in self.finite_buffers
-        ]
-        devices = {buffer.device for buffer in buffers}
-        for device in devices:
-            on_device = [buffer for buffer in buffers if buffer.device == device]
-            if not torch.cat(on_device).isfinite().all():
-                return False
-        return True
+    def members(self) -> Members:
+        if not self.listed_members.is_current():
+            self.listed_members = Members(self.modules, self.parameters)
+        return self.listed_members
+
+    def weights(self) -> Tensors:
+        """The same as `Captured.weights`."""
+        return self.members().entries().weights
 
     def named_modules(self) -> Iterator[tuple[str, nn.Module]]:
         for prefix, module in self.modules.items():
             yield from module.named_modules(prefix=prefix.removesuffix("."))
 
     def named_parameters(self) -> Iterator[tuple[str, Tensor]]:
-        yield from self.parameters.items()
-        for prefix, module in self.modules.items():
-            yield from module.named_parameters(prefix.removesuffix("."))
+        return iter(self.members().parameters)
 
     def named_buffers(self) -> Iterator[tuple[str, Tensor]]:
-        for prefix, module in self.modules.items():
-            yield from module.named_buffers(prefix.removesuffix("."))
+        return iter(self.members().buffers)
 
     def optimized_parameters(self) -> list[Tensor]:
         """The parameters of all optimizers, each listed once."""
@@ -189,12 +180,15 @@ class RankState:
             return False
         return any(optimizer.state.get(parameter) for _, parameter in self.named_parameters())
 
-    def capture(self, with_shared: bool = True) -> Captured:
-        """Returns the state without copying its tensors."""
-        require_same_structure(self.initial_structure, self.structure())
-        weights, buffers, private = self.describe()
+    def capture(self, with_shared: bool = True, members: Members | None = None) -> Captured:
+        """Returns the state without copying its tensors. Pass `members` if they are at hand."""
+        members = members or self.members()
+        self.structure.require_same(members)
+        weights, buffers, private = self.describe(members)
         check_dtypes(weights | buffers)
-        shared = Encoder(self.describe_shared()).tensors if with_shared else {}
+        shared = {}
+        if with_shared:
+            shared = SharedEncoder(self.describe_shared(), self.encoded_moments).tensors
         encoder = RankEncoder(private)
         # The objects that can't be stored, and that a new rank would not get from `setup()`.
         added = [
@@ -211,9 +205,6 @@ class RankState:
             )
         return Captured(weights, shared, buffers | encoder.tensors)
 
-    def structure(self) -> Structure:
-        return structure_of(self.optimizers, (*self.named_parameters(), *self.named_buffers()))
-
     def describe_shared(self) -> dict[str, Any]:
         schedulers = {
             path: dict(sorted(scheduler.state_dict().items()))
@@ -222,45 +213,28 @@ class RankState:
         optimizers = {path: optimizer.state_dict() for path, optimizer in self.optimizers.items()}
         return optimizers | schedulers
 
-    def describe(self) -> Description:
+    def describe(self, members: Members | None = None) -> Description:
         """Collects all but the shared part. This also records the current flags in `self.flags`,
-        and the replaced entries in `self.values`.
+        and the replaced entries in `self.values`. Pass `members` if they are at hand.
         """
-        entries = dict(self.parameters)
-        for prefix, module in self.modules.items():
-            entries.update(module.state_dict(prefix=prefix, keep_vars=True))
-        weights: Tensors = {
-            MODEL_PREFIX + name: value
-            for name, value in entries.items()
-            if isinstance(value, nn.Parameter)
-        }
-        buffers = {
-            MODEL_PREFIX + name: value
-            for name, value in entries.items()
-            if isinstance(value, Tensor) and not isinstance(value, nn.Parameter)
-        }
+        members = members or self.members()
+        entries = members.entries()
         for flags in self.flags.values():
             flags.save()
         parts = self.current_parts()
         objects = {path: value.state_dict() for path, value in self.others.items()}
         private = {
-            # The `state_dict` entries that are not tensors, such as a module's extra state.
-            "extra": {
-                name: value for name, value in entries.items() if not isinstance(value, Tensor)
-            },
-            # The non-persistent buffers, which `state_dict` omits.
-            "buffers": {
-                name: buffer for name, buffer in self.named_buffers() if name not in entries
-            },
+            "extra": entries.extra,
+            "buffers": entries.non_persistent,
             # The gradients that were accumulated, but that no optimizer has applied yet.
-            "gradients": pending_gradients.describe(self.named_parameters()),
+            "gradients": pending_gradients.describe(members.parameters),
             "changed_flags": {path: flags.changes() for path, flags in self.flags.items()},
             # For each DDP module, whether its next forward pass copies the buffers from rank 0.
             "syncs_buffers": [average.syncs_buffers for average in self.rank.averages],
             "objects": objects | self.libraries.describe(),
             **self.values.describe(parts),
         }
-        return Description(weights, buffers, private)
+        return Description(entries.weights, entries.buffers, private)
 
     def current_parts(self) -> StateParts:
         """Splits the state again, and fails if its objects or containers have changed."""

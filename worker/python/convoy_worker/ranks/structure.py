@@ -2,35 +2,44 @@
 parameter groups. A new rank gets those from `setup()`, so it could not load any others.
 """
 
-from collections.abc import Iterable
+from operator import attrgetter
 from typing import Any
 
-from torch import Tensor
-
 from convoy_worker.process.errors import Code, ScriptError, list_names
+from convoy_worker.ranks.members import Members
 from convoy_worker.script.attributes import differences
 from convoy_worker.state.format import cures_for_new_tensors
 from convoy_worker.state.quantizers import is_quantizer_statistic
 
 # The sizes and types, by the name of each tensor and the path of each optimizer.
 Structure = dict[str, Any]
+SHAPE_AND_DTYPE_OF = attrgetter("shape", "dtype")
 GENERAL_CURES = [
     (
-        "create all weights, buffers and parameter groups up front, at their final size. If a module "
-        "sizes them in its first forward pass, run one where you build the model"
+        "create all weights, buffers and parameter groups up front, at their final size. If a "
+        "module sizes them in its first forward pass, run one where you build the model"
     ),
     "to start training some of them later, toggle requires_grad",
 ]
 
 
-def structure_of(optimizers: dict[str, Any], tensors: Iterable[tuple[str, Tensor]]) -> Structure:
-    structure: Structure = {
-        path: [len(group["params"]) for group in optimizer.param_groups]
-        for path, optimizer in optimizers.items()
-    }
-    for name, tensor in tensors:
-        structure[name] = (tensor.shape, tensor.dtype)
-    return structure
+class StructureCheck:
+    def __init__(self, optimizers: dict[str, Any], members: Members) -> None:
+        self.optimizers = optimizers
+        self.initial = self.structure_of(members)
+
+    def require_same(self, members: Members) -> None:
+        current = self.structure_of(members)
+        if current != self.initial:
+            require_same_structure(self.initial, current)
+
+    def structure_of(self, members: Members) -> Structure:
+        structure: Structure = {
+            path: [len(group["params"]) for group in optimizer.param_groups]
+            for path, optimizer in self.optimizers.items()
+        }
+        structure.update(zip(members.names, map(SHAPE_AND_DTYPE_OF, members.tensors), strict=True))
+        return structure
 
 
 def require_same_structure(initial: Structure, current: Structure) -> None:

@@ -1,0 +1,176 @@
+"""Sends each rank's *private* part of the state (all but weights, optimizers and schedulers) to all
+workers after a step.
+
+Its small tensors are packed into one vector. A large one is keyed by its digest, and sent only to
+workers that lack that content: a queue or an image pool often stays unchanged or is equal on all
+ranks.
+"""
+
+import json
+from collections.abc import Container, Sequence
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor
+
+from convoy_worker.distributed.peers import Peers
+from convoy_worker.tensors.copying import Packer, without
+from convoy_worker.tensors.gpu import Downloads, Hasher, finish_digest, hash_length
+from convoy_worker.tensors.packing import (
+    DTYPE_NAMES,
+    Tensors,
+    flat_bytes,
+    pack_text,
+    unpack_text,
+    words_for,
+)
+
+# A tensor of at least this size is large.
+LARGE_BYTES = 1 << 16
+
+# The [key, dtype, shape] of each large tensor, by name. A key ends with the size in bytes.
+Descriptions = dict[str, list[Any]]
+
+
+class PrivatePart(NamedTuple):
+    """One rank's private part. The bytes of its large tensors are in `Snapshot.large`."""
+
+    # The small tensors; see `packing.pack`.
+    packed: Tensor
+    large: Descriptions
+
+
+class OwnPart(NamedTuple):
+    """The private part of one of this worker's ranks, before it is sent."""
+
+    packed: Tensor
+    large: Tensors
+    # The results of `Hasher.start` for all of `large` in one vector, and its download.
+    hashes: Tensor
+    downloaded_hashes: Tensor
+
+    def describe_large(self) -> Descriptions:
+        """Call this only once the download is complete."""
+        sizes = [(tensor.device, tensor.nbytes) for tensor in self.large.values()]
+        keys = keys_of(self.downloaded_hashes, sizes)
+        return {
+            name: [key, DTYPE_NAMES[tensor.dtype], list(tensor.shape)]
+            for key, (name, tensor) in zip(keys, self.large.items(), strict=True)
+        }
+
+
+class Splitter:
+    """Turns a rank's private tensors into an `OwnPart`, without waiting for the GPU."""
+
+    def __init__(self, device: torch.device) -> None:
+        self.device = device
+        self.packer = Packer(device)
+        self.hasher = Hasher()
+
+    def split(self, tensors: Tensors, downloads: Downloads) -> OwnPart:
+        large = {name: tensor for name, tensor in tensors.items() if tensor.nbytes >= LARGE_BYTES}
+        parts = [self.hasher.start(tensor.device, [tensor]) for tensor in large.values()]
+        if parts:
+            hashes = torch.cat([part.to(self.device, non_blocking=part.is_cpu) for part in parts])
+        else:
+            hashes = torch.empty(0, dtype=torch.int64, device=self.device)
+        packed = self.packer.pack(without(tensors, large))
+        return OwnPart(packed, large, hashes, downloads.add(hashes))
+
+
+def gather(
+    own: dict[int, OwnPart],
+    previous: Sequence[PrivatePart | None],
+    peers: Peers,
+    downloads: Downloads,
+) -> dict[int, PrivatePart]:
+    """Returns the parts of all present ranks, and waits for `downloads`. `previous` has the part of
+    each of the job's ranks after the previous step.
+    """
+    downloads.wait()
+    return gather_any(own, peers)
+
+
+def gather_any(own: dict[int, OwnPart], peers: Peers) -> dict[int, PrivatePart]:
+    """Workers of earlier releases make these same all-reduces."""
+    vectors = {
+        rank: [part.packed, pack_text(json.dumps(part.describe_large()) if part.large else "")]
+        for rank, part in own.items()
+    }
+    gathered = peers.gather_words(vectors, 2)
+    downloads = Downloads()
+    texts = {rank: downloads.add(text) for rank, (_, text) in gathered.items()}
+    downloads.wait()
+    return {
+        rank: PrivatePart(packed, json.loads(unpack_text(texts[rank]) or "{}"))
+        for rank, (packed, _) in gathered.items()
+    }
+
+
+def keys_of(hashes: Tensor, sizes: list[tuple[torch.device, int]]) -> list[str]:
+    """`sizes` has the device and the number of bytes of each hashed tensor."""
+    if not sizes:
+        return []
+    parts = hashes.split([hash_length(*size) for size in sizes])
+    return [
+        f"{finish_digest(device, part)}-{size_bytes}"
+        for part, (device, size_bytes) in zip(parts, sizes, strict=True)
+    ]
+
+
+def size_of(key: str) -> int:
+    return int(key.rpartition("-")[2])
+
+
+def collect_large(
+    own: dict[int, OwnPart],
+    gathered: dict[int, PrivatePart],
+    known: Container[str],
+    is_shadow: bool,
+    peers: Peers,
+) -> Tensors:
+    """Returns the bytes of the large tensors in `gathered` whose keys are not `known`."""
+    # The lowest rank that has a new tensor provides it.
+    providers: dict[str, int] = {}
+    for rank, part in gathered.items():
+        for key, _, _ in part.large.values():
+            if key not in known:
+                providers.setdefault(key, rank)
+    if not providers:
+        return {}
+    provided = {key for key, rank in providers.items() if rank in own and not is_shadow}
+    own_large = {
+        key: part.large[name]
+        for part in own.values()
+        for name, (key, _, _) in part.describe_large().items()
+    }
+    # The new tensors that this worker has itself. It receives the others.
+    large = {key: flat_bytes(own_large[key]).clone() for key in providers if key in own_large}
+    return large | exchange_missing(list(providers), large, provided, peers)
+
+
+def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: Peers) -> Tensors:
+    """Exchanges the large tensors that any worker lacks, and returns those that this one lacked.
+    Each key has exactly one providing worker; this one provides those in `provided`.
+    """
+    is_lacked = torch.tensor([key not in own for key in keys], dtype=torch.int32, device="cpu")
+    peers.reduce(is_lacked, "max")
+    sizes = {
+        key: size_of(key)
+        for key, is_lacked_anywhere in zip(keys, is_lacked.tolist(), strict=True)
+        if is_lacked_anywhere
+    }
+    if not sizes:
+        return {}
+    lengths = [words_for(size) for size in sizes.values()]
+    words = torch.zeros(sum(lengths), dtype=torch.int64, device=peers.device)
+    parts = {
+        key: part.view(torch.uint8)[: sizes[key]]
+        for key, part in zip(sizes, words.split(lengths), strict=True)
+    }
+    for key in provided.intersection(parts):
+        parts[key].copy_(own[key])
+    # Only the provider fills a part and the others leave zeros, so the sum is the provider's bytes.
+    peers.reduce(words)
+    # Copy each part, because a view would keep the whole buffer alive.
+    return {key: part.clone() for key, part in parts.items() if key not in own}
