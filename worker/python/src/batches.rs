@@ -72,8 +72,11 @@ pub(crate) trait Batches {
     /// Starts loading [`JobPlan::requests`].
     fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError>;
 
-    /// The next of the prefetched batches.
+    /// The next of the prefetched batches. Python starts reading the one after it.
     fn next(&mut self) -> Result<Batch, EngineError>;
+
+    /// Has Python read up to `count` of the next batches in the background.
+    fn read_ahead(&mut self, count: usize) -> Result<(), EngineError>;
 
     /// See [`convoy_engine::Engine::loading_time`].
     fn time_per_batch(&self) -> Duration;
@@ -257,12 +260,19 @@ impl Batches for ScriptBatches {
         if follows_checkpoint {
             self.open(batch.request.epoch.next())?;
         }
-        // Read ahead only with loader processes. Without them, it would run the script's dataset on
-        // another thread.
-        if let Some(next) = self.ahead.front().filter(|_| self.processes > 0) {
-            self.replica.start_reading(&next.source)?;
-        }
+        self.read_ahead(1)?;
         Ok(batch)
+    }
+
+    fn read_ahead(&mut self, count: usize) -> Result<(), EngineError> {
+        // Without loader processes, this would run the script's dataset on another thread.
+        if self.processes == 0 {
+            return Ok(());
+        }
+        for batch in self.ahead.iter().take(count) {
+            self.replica.start_reading(&batch.source)?;
+        }
+        Ok(())
     }
 
     fn time_per_batch(&self) -> Duration {

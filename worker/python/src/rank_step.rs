@@ -81,6 +81,8 @@ impl ScriptEngine {
         for _ in 0..self.loaded_shards.len() {
             batches.push(self.batches.next()?);
         }
+        // All batches of a step are needed at its start, so read those of the next step now.
+        self.batches.read_ahead(batches.len())?;
         stopwatch.lap(|times| &mut times.data);
         Ok(())
     }

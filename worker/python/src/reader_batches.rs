@@ -1,6 +1,7 @@
 //! Supplies batches to a script whose spec has a `[data]` section. Convoy's own readers load them
 //! in a background `Pipeline`, and Python copies their values into tensors.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ pub(crate) struct ReaderBatches {
     readers: Readers,
     plan: JobPlan,
     pipeline: Option<Pipeline>,
-    /// The next batch, already taken from the pipeline so that Python can read it ahead.
-    ahead: Option<Batch>,
+    /// The next batches, already taken from the pipeline so that Python can read them ahead.
+    ahead: VecDeque<Batch>,
     /// Batches whose buffers return to the pipeline once Python has dropped them.
     lent: Vec<Arc<convoy_data::Batch>>,
     probes: ProbesAhead<Pipeline>,
@@ -45,7 +46,7 @@ impl ReaderBatches {
             readers,
             plan,
             pipeline: None,
-            ahead: None,
+            ahead: VecDeque::new(),
             lent: Vec::new(),
             probes,
         }
@@ -106,25 +107,30 @@ impl ReaderBatches {
 
 impl Batches for ReaderBatches {
     fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError> {
-        self.ahead = None;
+        self.ahead.clear();
         self.pipeline = Some(self.readers.start(&self.plan, shards, start)?);
         Ok(())
     }
 
     fn next(&mut self) -> Result<Batch, EngineError> {
-        let batch = match self.ahead.take() {
+        let batch = match self.ahead.pop_front() {
             Some(batch) => batch,
             None => self.take_next()?,
         };
         if batch.request.split == Split::Train {
             self.start_probes(batch.request.step)?;
         }
-        if self.is_next_ready() {
+        self.read_ahead(1)?;
+        Ok(batch)
+    }
+
+    fn read_ahead(&mut self, count: usize) -> Result<(), EngineError> {
+        while self.ahead.len() < count && self.is_next_ready() {
             let next = self.take_next()?;
             self.replica.start_reading(&next.source)?;
-            self.ahead = Some(next);
+            self.ahead.push_back(next);
         }
-        Ok(batch)
+        Ok(())
     }
 
     fn time_per_batch(&self) -> Duration {
