@@ -53,7 +53,11 @@ class CopyPlan:
     def run(self, sources: list[Tensor]) -> None:
         for targets, indexes in self.groups.values():
             group = [sources[index] for index in indexes]
-            torch._foreach_copy_(targets, group, non_blocking=not targets[0].is_cpu)
+            if targets[0].device == group[0].device:
+                torch._foreach_copy_(targets, group)
+                continue
+            for target, source in zip(targets, group, strict=True):
+                target.copy_(source, non_blocking=source.is_cpu)
 
 
 class Copies:
