@@ -44,6 +44,6 @@ class ThreadSettings:
         # Setting the number empties oneDNN's caches, so don't repeat it.
         if torch.get_num_threads() != self.threads:
             torch.set_num_threads(self.threads)
-        if self.stream is not None:
+        if self.stream is not None and torch.cuda.current_stream() != self.stream:
             torch.cuda.set_stream(self.stream)
         return self.context.run(work)

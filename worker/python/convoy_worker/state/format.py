@@ -99,8 +99,8 @@ def cures_for_new_tensors(names: list[str]) -> list[str]:
     if any(name.removesuffix("_orig") + "_mask" in names for name in names):
         return [
             (
-                "to start pruning during training, call torch.nn.utils.prune.identity() on each such "
-                "weight where you build the model, and call prune.remove() only after training"
+                "to start pruning during training, call torch.nn.utils.prune.identity() on each "
+                "such weight where you build the model, and call prune.remove() only after training"
             )
         ]
     if any("parametrizations" in name.split(".") for name in names):
