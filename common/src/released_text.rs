@@ -30,6 +30,15 @@ pub const UPLOAD_FAILURE_MARKER: &str = "checkpoints can't be uploaded";
 pub const UPLOAD_DELAY_MARKER: &str = "an upload is waiting for the bucket";
 /// The text before the steps that the bucket lacks, in a job's upload annotation.
 pub const MISSING_UPLOADS_MARKER: &str = ", still without steps";
+/// The text before the key, in the error of a program that is older than a key of the job's spec.
+const UNKNOWN_KEY_MARKER: &str = "job spec as JSON: unknown field `";
+
+/// The key of a job's spec, without its table, that the program which wrote `text` doesn't know.
+#[must_use]
+pub fn unknown_spec_key(text: &str) -> Option<&str> {
+    let (_, rest) = text.split_once(UNKNOWN_KEY_MARKER)?;
+    Some(rest.split_once('`')?.0)
+}
 
 /// Converts the text of a failure that came without a diagnostic.
 #[must_use]

@@ -133,6 +133,7 @@ impl ModelCluster {
             withheld: None,
             has_certificate: true,
             accepts_large_messages: true,
+            newest_edition: 0,
         };
         self.apply(Command::RegisterNode {
             agent: Self::agent(node),

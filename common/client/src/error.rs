@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 
 use crate::failures::EndpointFailures;
 
-pub(crate) use diagnostic::{explain_older_build, explain_unimplemented};
+pub(crate) use diagnostic::{explain_older_build, explain_unimplemented, explain_unknown_key};
 
 const MAY_HAVE_RUN: &str = ". The request may still have taken effect";
 const START_ADVICE: &str = "start one there, or specify the address of a running cluster";

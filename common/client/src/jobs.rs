@@ -12,7 +12,7 @@ use convoy_wire::parse_job_id;
 use crate::caller::{Caller, Origin};
 use crate::connection::Connection;
 use crate::endpoints::Endpoints;
-use crate::error::ClientError;
+use crate::error::{ClientError, explain_unknown_key};
 use crate::watch::JobWatch;
 
 /// A call answered by a healthy leader takes milliseconds; this leaves time for a leader change.
@@ -99,7 +99,10 @@ impl JobsClient {
                 request: Some(convoy_wire::scheduling::request(request)),
                 continues: record.to_vec(),
             };
-            async move { stub(connection).submit(request).await }
+            async move {
+                let reply = stub(connection).submit(request).await;
+                reply.map_err(explain_unknown_key)
+            }
         };
         let (address, reply) = self
             .caller

@@ -13,6 +13,9 @@ use crate::document::file_path;
 /// The limit on command-line arguments, far more than any real command has.
 pub(super) const MAX_ARGUMENTS: usize = 1_000;
 
+/// The `edition` of a spec that names none.
+const FIRST_EDITION: u32 = 1;
+
 /// Your own PyTorch code.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
@@ -22,6 +25,12 @@ pub struct PythonSpec {
     #[schemars(length(min = 1))]
     #[garde(custom(file_path))]
     pub script: PathBuf,
+    /// Which rules apply to the script. Edition 2, which `convoy new` writes, refuses what would
+    /// silently change results; edition 1 only warns.
+    #[serde(default = "first_edition", skip_serializing_if = "is_first_edition")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(range(min = FIRST_EDITION, max = PythonSpec::NEWEST_EDITION))]
+    pub edition: u32,
     /// A parent folder of the script, to use as the job's code and working directory. Default: the
     /// script's folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -82,6 +91,15 @@ pub enum ScriptForm {
 }
 
 impl PythonSpec {
+    /// The `edition` of new specs.
+    pub const NEWEST_EDITION: u32 = 2;
+
+    /// The `edition`, unless it is the first, which needs no key and no newer release.
+    #[must_use]
+    pub fn later_edition(&self) -> Option<u32> {
+        Some(self.edition).filter(|edition| !is_first_edition(edition))
+    }
+
     /// Whether each data shard (micro-batch) is a `torch.distributed` rank, with its own replica of
     /// the script's state.
     #[must_use]
@@ -110,4 +128,12 @@ impl PythonSpec {
             folder.clone_into(project);
         }
     }
+}
+
+fn first_edition() -> u32 {
+    FIRST_EDITION
+}
+
+fn is_first_edition(edition: &u32) -> bool {
+    *edition == FIRST_EDITION
 }

@@ -99,6 +99,12 @@ impl<L: Log> Leader<L> {
                     workers,
                     request,
                 } = *submission;
+                // The state would refuse it too, but without naming the key, which `convoy new`
+                // writes unasked.
+                let committed = self.cluster.version();
+                if spec.edition().is_some() && committed < ClusterVersion::EDITIONS {
+                    return reply.send(Err(LeaderError::EditionTooNew { committed }));
+                }
                 let command = Command::SubmitJob {
                     spec,
                     workers,

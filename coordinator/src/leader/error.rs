@@ -1,10 +1,12 @@
 //! The errors that the leader loop returns to clients, agents and workers.
 
 use convoy_common::address::CoordinatorAddress;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
 use convoy_consensus::ProposalError;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::time::Seconds;
+use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Outcome, Rejection};
 
 use crate::replication::Directory;
@@ -14,6 +16,8 @@ use crate::replication::Directory;
 pub(crate) enum LeaderError {
     #[error(transparent)]
     State(Rejection),
+    #[error("{}", edition_refusal(*.committed))]
+    EditionTooNew { committed: ClusterVersion },
     #[error("there is no job {job}")]
     NoSuchJob { job: JobId },
     #[error(
@@ -103,7 +107,31 @@ pub(crate) enum LeaderError {
     ShuttingDown,
 }
 
+fn edition_refusal(committed: ClusterVersion) -> Diagnostic {
+    let headline = format!(
+        "python.edition needs cluster version {} (current version: {committed})",
+        ClusterVersion::EDITIONS
+    );
+    Diagnostic::error(Code::OLD_VERSION, headline)
+        .hint("upgrade any coordinator that runs an older release")
+        .hint("or submit the job with --set python.edition=1")
+}
+
 impl LeaderError {
+    /// `None` if the error has no more than its text.
+    pub(crate) fn diagnostic(&self) -> Option<Diagnostic> {
+        if let Self::NoSuchJob { job } = self {
+            return Some(Rejection::UnknownJob { job: job.clone() }.diagnostic());
+        }
+        if let Self::EditionTooNew { committed } = self {
+            return Some(edition_refusal(*committed));
+        }
+        let Self::State(rejection) = self else {
+            return None;
+        };
+        Some(rejection.diagnostic())
+    }
+
     /// A `NotLeader` error with the current leader's address, if known.
     pub(crate) fn not_leader(directory: &Directory) -> Self {
         Self::NotLeader {

@@ -82,6 +82,9 @@ pub struct NodeOffer {
     /// See [`Self::max_message_bytes`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_large_messages: bool,
+    /// The newest `python.edition` that its agent knows; 0 if the agent predates that key.
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub newest_edition: u32,
 }
 
 impl NodeOffer {

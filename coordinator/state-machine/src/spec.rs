@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use convoy_common::inputs::Pins;
 use convoy_common::job_kind::JobKind;
-use convoy_common::spec::{JobSpec, SpecErrors, WorkerBounds};
+use convoy_common::spec::{JobSpec, PythonSpec, SpecErrors, WorkerBounds};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
@@ -48,6 +48,8 @@ pub struct StoredSpec {
     has_bucket: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     command: Option<RestartPolicy>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    edition: Option<u32>,
     /// The history of an earlier job that this job continues from a bucket. It is set only in the
     /// submission; the new job then takes the history over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -98,6 +100,7 @@ impl StoredSpec {
             spares: spec.elastic.spares,
             has_bucket: spec.checkpoints.bucket.is_some(),
             command,
+            edition: spec.python.as_ref().and_then(PythonSpec::later_edition),
             continues: None,
         })
     }
@@ -169,6 +172,12 @@ impl StoredSpec {
     #[must_use]
     pub fn has_bucket(&self) -> bool {
         self.has_bucket
+    }
+
+    /// `python.edition`, unless it is the first. Older agents can't read a spec with that key.
+    #[must_use]
+    pub fn edition(&self) -> Option<u32> {
+        self.edition
     }
 
     #[must_use]

@@ -200,6 +200,8 @@ impl ClusterVersion {
     pub const SLOT_EVENTS: Self = Self(8);
     /// A failed job records its diagnostic beside the text of its reason.
     pub const FAILURE_DIAGNOSTICS: Self = Self(8);
+    /// A script can have a `python.edition`, and a node's offer names the newest that it knows.
+    pub const EDITIONS: Self = Self(8);
 }
 
 impl Default for ClusterVersion {

@@ -74,7 +74,9 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
         (None, None) => return Ok(()),
     };
     let hint = match parent.python {
-        Some(_) => "download them with `convoy fetch` and load them in the script's model()",
+        Some(_) => {
+            "download them with `convoy fetch` and load them where the script builds its model"
+        }
         None => "add --set model.init=JOB to `convoy run` or `convoy submit`",
     };
     Err(UsageError::new(format!(
@@ -183,6 +185,7 @@ mod tests {
         let spec = |setting: &str| parse_spec(text, "a.toml", &[setting.parse().unwrap()]).unwrap();
         let parent = spec("python.parameters.rate=1");
         check(&parent, &spec("python.parameters.rate=2")).unwrap();
+        check(&parent, &spec("python.edition=2")).unwrap();
         let error = check(&parent, &spec("python.script=b.py")).unwrap_err();
         assert!(error.to_string().contains("`convoy fetch`"), "{error}");
     }

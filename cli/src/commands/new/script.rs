@@ -13,7 +13,7 @@ use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::script::ScriptReport;
-use convoy_common::spec::{ElasticSpec, ImagesSpec, JobSpec};
+use convoy_common::spec::{ElasticSpec, ImagesSpec, JobSpec, PythonSpec};
 use convoy_output::print_line;
 use serde_json::Value;
 
@@ -327,7 +327,8 @@ data_shards = {data_shards}   # maximum number of workers; each call of the scri
 
     /// Renders the lines of `[python]` that follow the `script` key.
     fn python_keys(&self) -> String {
-        let mut lines = String::new();
+        let edition = PythonSpec::NEWEST_EDITION;
+        let mut lines = format!("edition = {edition}   # refuses what would change the results\n");
         if !self.arguments.is_empty() {
             let list = to_toml(&Value::from(self.arguments.clone()));
             lines += &format!("arguments = {list}\n");

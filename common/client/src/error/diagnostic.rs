@@ -2,6 +2,7 @@
 
 use convoy_access::grpc::{ADVICE_HEADER, DIAGNOSTIC_HEADER};
 use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::released_text;
 use convoy_proto::v1;
 use prost::Message;
 use tonic::Status;
@@ -115,8 +116,24 @@ pub(crate) fn explain_unimplemented(status: Status, problem: &str, hint: &str) -
         return status;
     }
     let diagnostic = Diagnostic::error(Code::OLD_VERSION, problem).hint(hint);
-    let encoded = convoy_wire::diagnostic::diagnostic(&diagnostic).encode_to_vec();
-    let mut status = Status::unimplemented(diagnostic.to_string());
+    status_with(status.code(), &diagnostic)
+}
+
+/// Replaces the parser's error with which an older coordinator refuses a spec that has a newer key.
+pub(crate) fn explain_unknown_key(status: Status) -> Status {
+    let Some(key) = released_text::unknown_spec_key(status.message()) else {
+        return status;
+    };
+    let problem = format!("it runs an older version, which doesn't know the spec's key `{key}`");
+    let diagnostic = Diagnostic::error(Code::OLD_VERSION, problem)
+        .hint("upgrade the coordinators and the nodes")
+        .hint(format!("or remove `{key}` from the spec"));
+    status_with(status.code(), &diagnostic)
+}
+
+fn status_with(code: tonic::Code, diagnostic: &Diagnostic) -> Status {
+    let encoded = convoy_wire::diagnostic::diagnostic(diagnostic).encode_to_vec();
+    let mut status = Status::new(code, diagnostic.to_string());
     let value = MetadataValue::from_bytes(&encoded);
     status.metadata_mut().insert_bin(DIAGNOSTIC_HEADER, value);
     status
@@ -167,6 +184,17 @@ mod tests {
         let status = explain_unimplemented(Status::unimplemented(""), "too old", "upgrade");
         assert_eq!(status.message(), "too old; upgrade");
         let expected = refused(Code::OLD_VERSION, "too old").hint("upgrade");
+        assert_eq!(diagnose(&status), expected);
+    }
+
+    #[test]
+    fn key_that_an_older_coordinator_does_not_know_is_named_with_a_cure() {
+        let text = "job spec as JSON: unknown field `edition`, expected one of `script`, `project`";
+        let status = explain_unknown_key(Status::invalid_argument(text));
+        let reason = "it runs an older version, which doesn't know the spec's key `edition`";
+        let expected = refused(Code::OLD_VERSION, reason)
+            .hint("upgrade the coordinators and the nodes")
+            .hint("or remove `edition` from the spec");
         assert_eq!(diagnose(&status), expected);
     }
 

@@ -35,6 +35,22 @@ fn script_needs_no_model_data_or_optimizer() {
 }
 
 #[test]
+fn only_a_later_edition_is_sent_to_other_programs() {
+    let sent = |keys| {
+        let spec = parse(keys).unwrap();
+        assert_eq!(JobSpec::from_json(&spec.to_json().unwrap()).unwrap(), spec);
+        serde_json::to_value(spec).unwrap()["python"]["edition"].as_u64()
+    };
+    assert_eq!(sent(""), None);
+    assert_eq!(sent("python.edition = 1"), None);
+    assert_eq!(sent("python.edition = 2"), Some(2));
+    for edition in [0, 3] {
+        let result = parse(&format!("python.edition = {edition}"));
+        assert_eq!(refused_keys(result), ["python.edition"]);
+    }
+}
+
+#[test]
 fn json_without_a_script_needs_all_three() {
     for table in ["model", "data", "optimizer"] {
         let mut json = serde_json::to_value(valid()).unwrap();

@@ -81,6 +81,9 @@ impl Cluster {
         if self.version < ClusterVersion::LARGE_AGENT_MESSAGES {
             offer.accepts_large_messages = false;
         }
+        if self.version < ClusterVersion::EDITIONS {
+            offer.newest_edition = 0;
+        }
         check_offer(&agent.node, &offer)?;
         match self.nodes.get(&agent.node) {
             None => self.add_node(agent, offer),

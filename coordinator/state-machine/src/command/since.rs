@@ -23,6 +23,7 @@ impl Command {
                 limits: Some(limits),
                 ..
             } if limits.limits_storage() => ClusterVersion::STORAGE_LIMITS,
+            Self::SubmitJob { spec, .. } if spec.edition().is_some() => ClusterVersion::EDITIONS,
             Self::RecordHangs { .. } => ClusterVersion::HANG_COUNTS,
             Self::FailJob {
                 diagnostic: Some(_),

@@ -5,6 +5,7 @@ use convoy_common::ids::JobId;
 use super::fixtures::*;
 use super::storage::{spec_of, submission};
 use crate::node::{NodeOffer, WithheldSlots};
+use crate::rejection::Rejection;
 use crate::spec::StoredSpec;
 use crate::version::ClusterVersion;
 use crate::{Cluster, Command, Outcome};
@@ -32,6 +33,12 @@ fn submit_and_schedule(cluster: &mut Cluster, spec: &StoredSpec) -> JobId {
 fn with_slots_per_worker(spec: &StoredSpec, slots: u32) -> StoredSpec {
     let mut json = serde_json::to_value(spec).unwrap();
     json["slots_per_worker"] = slots.into();
+    serde_json::from_value(json).unwrap()
+}
+
+fn with_edition(spec: &StoredSpec, edition: u32) -> StoredSpec {
+    let mut json = serde_json::to_value(spec).unwrap();
+    json["edition"] = edition.into();
     serde_json::from_value(json).unwrap()
 }
 
@@ -104,4 +111,45 @@ fn large_specs_fill_all_slots_of_an_agent_that_accepts_large_messages() {
         let id = submit_and_schedule(&mut cluster, &spec_of(900_000));
         assert!(has_slots(&cluster, &id));
     }
+}
+
+fn register_with_edition(name: &str, newest_edition: u32) -> Command {
+    let offer = NodeOffer {
+        newest_edition,
+        ..offer(1)
+    };
+    let agent = agent(name, 1);
+    Command::RegisterNode { agent, offer }
+}
+
+#[test]
+fn script_of_a_later_edition_waits_for_an_agent_that_knows_it() {
+    let mut cluster = cluster_with(offer(2));
+    let later = submit_and_schedule(&mut cluster, &with_edition(&spec(), 2));
+    let reason = status_message(&cluster, &later);
+    assert!(
+        reason.contains("knows the spec's python.edition"),
+        "{reason}"
+    );
+    let first = submit_and_schedule(&mut cluster, &spec());
+    assert!(has_slots(&cluster, &first) && !has_slots(&cluster, &later));
+
+    cluster.apply(register_with_edition("b", 2)).unwrap();
+    for command in plan(&cluster).commands {
+        cluster.apply(command).unwrap();
+    }
+    let mut workers = cluster.job(&later).unwrap().workers.values();
+    assert_eq!(workers.next().unwrap().node, node("b"));
+}
+
+#[test]
+fn released_cluster_version_stores_no_edition() {
+    let mut cluster = Cluster::at_version(ClusterVersion(7));
+    cluster.apply(register_with_edition("a", 2)).unwrap();
+    assert_eq!(cluster.node(&node("a")).unwrap().offer, offer(1));
+    let submitted = cluster.apply(submission(&with_edition(&spec(), 2)));
+    assert!(matches!(
+        submitted,
+        Err(Rejection::ClusterVersionNeeded { .. })
+    ));
 }

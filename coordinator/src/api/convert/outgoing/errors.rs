@@ -1,7 +1,6 @@
 //! Converts the errors of the leader loop to gRPC statuses.
 
 use convoy_access::grpc::DIAGNOSTIC_HEADER;
-use convoy_common::diagnostic::Diagnostic;
 use convoy_state_machine::Rejection;
 use convoy_wire::redirect::Redirect;
 use prost::Message;
@@ -17,7 +16,7 @@ const MAX_ENCODED_BYTES: usize = 1 << 10;
 /// Its message is complete, since released clients ignore the diagnostic and a long one is omitted.
 pub(in crate::api) fn status(error: &LeaderError) -> Status {
     let mut status = plain_status(error);
-    let Some(diagnostic) = diagnostic(error) else {
+    let Some(diagnostic) = error.diagnostic() else {
         return status;
     };
     let encoded = convoy_wire::diagnostic::diagnostic(&diagnostic).encode_to_vec();
@@ -26,16 +25,6 @@ pub(in crate::api) fn status(error: &LeaderError) -> Status {
         status.metadata_mut().insert_bin(DIAGNOSTIC_HEADER, value);
     }
     status
-}
-
-fn diagnostic(error: &LeaderError) -> Option<Diagnostic> {
-    if let LeaderError::NoSuchJob { job } = error {
-        return Some(Rejection::UnknownJob { job: job.clone() }.diagnostic());
-    }
-    let LeaderError::State(rejection) = error else {
-        return None;
-    };
-    Some(rejection.diagnostic())
 }
 
 fn plain_status(error: &LeaderError) -> Status {
@@ -72,6 +61,7 @@ fn plain_status(error: &LeaderError) -> Status {
         LeaderError::FaultNotSent { .. } => Status::aborted(text),
         LeaderError::Replaced { .. } | LeaderError::DuplicateAgent { .. } => Status::aborted(text),
         LeaderError::State(_)
+        | LeaderError::EditionTooNew { .. }
         | LeaderError::Protocol { .. }
         | LeaderError::MembershipChange(_)
         | LeaderError::NodeUnreachable { .. }

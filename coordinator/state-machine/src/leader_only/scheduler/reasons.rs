@@ -8,7 +8,7 @@ use convoy_common::scheduling::UV_LABEL;
 use convoy_common::units::{short_list, size};
 
 use super::Plan;
-use super::fit::{NodeFilter, fits_in_message};
+use super::fit::{NodeFilter, fits_in_message, knows_edition};
 use super::replacements::replacement_slots;
 use crate::cluster::Cluster;
 use crate::job::Job;
@@ -60,6 +60,8 @@ pub enum WaitReason {
     NoUv,
     /// No node's agent can be sent a spec of this size for each of its slots.
     SpecTooLarge { bytes: u64 },
+    /// No node's agent knows the job's `python.edition`.
+    UnknownEdition,
     /// Enough slots are free, but not on one kind of hardware.
     MixedHardware { wanted: u32 },
     /// Each worker needs several slots on one node, and too few nodes have enough free.
@@ -157,6 +159,9 @@ impl fmt::Display for WaitReason {
                 "waiting for a node that accepts a spec of {}",
                 size(*bytes)
             ),
+            Self::UnknownEdition => {
+                f.write_str("waiting for a node whose agent knows the spec's python.edition")
+            }
             Self::MixedHardware { wanted } => write!(
                 f,
                 "waiting for {} on one kind of hardware",
@@ -347,6 +352,9 @@ fn no_nodes_reason(cluster: &Cluster, job: &Job, wanted: u32) -> WaitReason {
             WaitReason::SpecTooLarge {
                 bytes: job.spec.json().len() as u64,
             }
+        }
+        Some(_) if !labelled().any(|(_, node)| knows_edition(job, node)) => {
+            WaitReason::UnknownEdition
         }
         Some(_) => WaitReason::Excluded { wanted },
     }
