@@ -4,6 +4,10 @@ use std::num::{NonZeroU32, NonZeroU64};
 
 use crate::ids::{EpochIndex, Phase, StepIndex};
 
+/// The variable in which `convoy run` passes `--pause-after-epoch` to its workers. It is empty
+/// without that flag.
+pub const PAUSE_EPOCH_VARIABLE: &str = "CONVOY_RUN_PAUSE_EPOCH";
+
 /// A job's length, checkpoint intervals and early-stopping setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JobTimeline {

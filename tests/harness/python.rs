@@ -205,7 +205,6 @@ impl ScriptJob {
     /// Trains on three workers with two kills in mid-step and a pause, asserts a clean audit, and
     /// returns the summary. Needs five steps an epoch.
     pub fn train_with_faults(&self, flags: &str) -> Value {
-        self.write("brake", "");
         self.write("kills.py", KILLS_MODULE);
         self.append("train.py", "\nimport kills\nkills.install(globals())\n");
         // Two workers continue after the first kill. The second forces a handover to a new one.
@@ -216,7 +215,6 @@ impl ScriptJob {
         }
         let paused = self.train(&format!("--workers 3 --pause-after-epoch 1 {flags}"));
         assert_ne!(paused["outcome"], "finished", "{paused:#}");
-        fs::remove_file(self.path("brake")).unwrap();
         assert!(!kills.iter().any(|kill| self.path(kill).exists()));
         let summary = self.train(&format!("--workers 2 --resume {flags}"));
         assert!(summary["weights_sha256"].is_string(), "{summary:#}");

@@ -228,11 +228,11 @@ fn pause_after_epoch_pauses_the_job_on_all_nodes_even_if_one_could_leave() {
     let line = format!("{RUN} --nnodes 1:2 --pause-after-epoch 1");
     let runs = [1, 2].map(|number| hosts.start(number, 1, &line));
     for text in runs.map(|run| expect_exit(run, 0)) {
-        assert!(text.contains("--resume to continue after step"), "{text}");
+        assert!(text.contains("continue after step 10 "), "{text}");
     }
     let summary = hosts.json(2, "summary.json");
     assert_eq!(summary["outcome"], "interrupted");
-    assert!(summary["epochs"].as_u64().unwrap() >= 1, "{summary:#}");
+    assert_eq!(summary["epochs"], 1, "{summary:#}");
 }
 
 struct BestLink<'a> {

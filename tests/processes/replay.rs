@@ -40,7 +40,7 @@ fn assert_verified(report: &Value, from_step: u64, to_step: u64) {
 #[test]
 fn job_that_lost_a_worker_and_changed_its_size_is_verified_until_its_files_change() {
     let bench = TestBench::new();
-    // The job trains on until the kill and the pause arrive, so each has many epochs to spare.
+    // The job trains on until the kill arrives, so it has many epochs to spare.
     let _ = bench.spec(30, |spec| spec + "every_epochs = 12\n");
     let mut run = bench.start("run tiny.toml --plain --workers 2 --pause-after-epoch 15");
     run.wait_for_line_with("evaluation after step");

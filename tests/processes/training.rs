@@ -42,6 +42,35 @@ fn two_workers_train_and_leave_a_checkpoint_and_nothing_else() {
 }
 
 #[test]
+fn run_pauses_exactly_after_its_epoch_and_continues_to_the_same_weights() {
+    let bench = TestBench::new();
+    // Two steps an epoch. The first pause has no checkpoint of its own epoch, and the second has.
+    let spec = bench.spec(5, |spec| {
+        spec.replace("global_batch = 24", "global_batch = 120") + "every_epochs = 2\n"
+    });
+    let run = |flags: &[&str]| {
+        let result = bench.run(&spec, 2, flags).wait();
+        assert_eq!(result.code, Some(0), "{}", result.text);
+        bench.summary()
+    };
+    // The last run starts beyond its epoch, so it takes no step.
+    for (epoch, step) in [("1", 2), ("4", 8), ("3", 8)] {
+        let paused = run(&["--resume-or-start", "--pause-after-epoch", epoch]);
+        assert_eq!(paused["outcome"], "interrupted", "{paused:#}");
+        assert_eq!(paused["steps"], step, "{paused:#}");
+        assert_eq!(paused["epochs"], step / 2, "{paused:#}");
+        let checkpoint = paused["checkpoint"].as_str().unwrap();
+        assert!(
+            checkpoint.contains(&format!("step-{step:08}")),
+            "{paused:#}"
+        );
+    }
+    let resumed = run(&["--resume"]);
+    assert_eq!(resumed["outcome"], "finished");
+    assert_eq!(resumed["weights_sha256"], run(&[])["weights_sha256"]);
+}
+
+#[test]
 fn one_worker_runs_all_shards_of_the_same_job() {
     let bench = TestBench::new();
     let result = bench.run(&bench.spec(1, unchanged), 1, &[]).wait();

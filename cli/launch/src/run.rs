@@ -17,6 +17,7 @@ mod job_number;
 mod lifecycle;
 mod options;
 mod origin;
+mod planned_pause;
 mod preflight;
 mod report;
 mod run_result;

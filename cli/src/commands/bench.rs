@@ -78,6 +78,7 @@ async fn run_in_allocation(
         python: None,
         environment: None,
         checkpoint_minutes: None,
+        pause_epoch: None,
         logs: folder.path().to_owned(),
         replicas: ReplicaFolders::new(folder.path().join("coordinator")),
     };

@@ -24,9 +24,6 @@ def train(self, step, shards, is_shadow, *arguments):
     if (NOTES / "await-spare").exists() and not any(NOTES.glob("*.spare")):
         # Ever slower, so that the job outlasts the loading of a worker on a busy machine.
         time.sleep(0.5 * step)
-    if (NOTES / "brake").exists() and step >= self.steps_per_epoch:
-        # A pause after the first epoch takes a moment, in which a tiny job could finish.
-        time.sleep(0.5)
     os.environ.update(STEP=str(step), CALLS="0")
     try:
         result = plain_train(self, step, shards, is_shadow, *arguments)

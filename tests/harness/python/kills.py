@@ -3,7 +3,6 @@
 import functools
 import os
 import signal
-import time
 
 
 def install(script):
@@ -22,9 +21,6 @@ def with_kills(function, step_of):
     def wrapper(*arguments, **keywords):
         loss = function(*arguments, **keywords)
         step = step_of(*arguments, **keywords)
-        # A pause after the first epoch takes a moment, in which a tiny job could finish.
-        if step >= 5 and os.path.exists("brake"):
-            time.sleep(0.5)
         try:
             os.unlink(f"{step}.kill")
         except FileNotFoundError:

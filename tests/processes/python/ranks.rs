@@ -23,15 +23,12 @@ fn assert_kills_at_every_collective_change_nothing(job: &ScriptJob, flags: &str)
         job.write(file, "");
     }
     job.write("data/await-spare", "");
-    job.write("data/brake", "");
     let flags = format!("{flags} {FREQUENT_CHECKS} --set elastic.min_workers=2");
     let paused = job.train(&format!(
         "--workers 3 --spares 1 --pause-after-epoch 1 {flags}"
     ));
     assert_ne!(paused["outcome"], "finished", "{paused:#}");
-    for file in ["data/await-spare", "data/brake"] {
-        fs::remove_file(job.path(file)).unwrap();
-    }
+    fs::remove_file(job.path("data/await-spare")).unwrap();
     let summary = job.train(&format!("--workers 3 --spares 1 --resume {flags}"));
     assert!(!kills.iter().any(|file| job.path(file).exists()));
     assert_same_results(&summary, &reference);

@@ -17,6 +17,7 @@ use convoy_proto::v1;
 use convoy_status::job_diagnostic;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
 
+use super::planned_pause::PlannedPause;
 use super::run_result::{RunResult, interrupted, outcome, resume_hint};
 use super::stopping::{PendingStop, all_workers_exited, is_signal, next_interrupt, stop_timeout};
 use super::worker_host::{StopScope, WorkerHost};
@@ -49,8 +50,7 @@ pub(crate) struct JobFollower<'a> {
     screen: &'a mut Screen,
     /// Set by the first interrupt.
     stop: Option<PendingStop>,
-    /// The run stops once this epoch has been evaluated.
-    pause_epoch: Option<u32>,
+    pause: Option<PlannedPause>,
     view: v1::JobView,
     /// Since when the job has been waiting for nodes.
     waiting_since: Option<Instant>,
@@ -85,17 +85,14 @@ impl<'a> JobFollower<'a> {
             interrupts,
             screen,
             stop: None,
-            pause_epoch: None,
+            pause: None,
             view,
         })
     }
 
-    /// Makes the run stop, as if interrupted, once `pause_epoch` has been evaluated.
-    pub(crate) fn with_pause_epoch(self, pause_epoch: Option<u32>) -> Self {
-        Self {
-            pause_epoch,
-            ..self
-        }
+    /// Makes the run stop, as if interrupted, once its workers wait for `pause`.
+    pub(super) fn with_pause(self, pause: Option<PlannedPause>) -> Self {
+        Self { pause, ..self }
     }
 
     /// Displays progress until the job ends, is stopped or can't continue.
@@ -150,12 +147,7 @@ impl<'a> JobFollower<'a> {
     }
 
     async fn pause_if_due(&mut self) {
-        let newest = self.view.evaluations.last().and_then(|last| last.epoch);
-        let is_due = match (newest, self.pause_epoch) {
-            // Evaluations count epochs from 0, but `--pause-after-epoch` counts from 1.
-            (Some(evaluated), Some(pause_epoch)) => evaluated.epoch + 1 >= pause_epoch,
-            _ => false,
-        };
+        let is_due = self.pause.is_some_and(|pause| pause.is_due(&self.view));
         if self.stop.is_none() && is_due {
             self.request_stop(Interrupt::Planned).await;
         }

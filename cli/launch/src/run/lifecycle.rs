@@ -142,6 +142,7 @@ async fn start(
         python: setup.python.as_deref(),
         environment: setup.spec.environment_name(),
         checkpoint_minutes: setup.spec.checkpoints.every_minutes,
+        pause_epoch: setup.pause.map(|pause| pause.epoch),
         logs: setup.work_dir.join(job.as_str()).join(LOGS_FOLDER),
         replicas: replica_folders(&setup.work_dir, job),
     };
@@ -199,7 +200,7 @@ async fn follow(
     screen.set_resumed(prepared.is_resume);
     let host = WorkerHost::Node(node);
     let follower = JobFollower::watch(jobs, job.clone(), host, interrupts, screen).await?;
-    let follower = follower.with_pause_epoch(prepared.setup.pause_epoch);
+    let follower = follower.with_pause(prepared.setup.pause);
     let mut result = follow_with_warnings(follower, warnings).await;
     // `true` says that the job belongs to `convoy run`, not to a standing cluster.
     result.add_script_hints(&prepared.setup.spec, true);

@@ -20,6 +20,7 @@ use convoy_process::python::{EXTENSION_FILE, find_python};
 use super::bucket_access::resumes_locally;
 use super::job_number::{self, JobReservation};
 use super::options::RunOptions;
+use super::planned_pause::PlannedPause;
 use crate::allocation::SlurmStep;
 use crate::bucket::StoredJob;
 
@@ -57,8 +58,7 @@ pub(super) struct RunSetup {
     /// See [`SpecFile::warning`].
     pub(super) spec_warning: Option<Diagnostic>,
     pub(super) packages_warning: Option<String>,
-    /// From `--pause-after-epoch`.
-    pub(super) pause_epoch: Option<u32>,
+    pub(super) pause: Option<PlannedPause>,
     /// The working directory.
     pub(super) folder: PathBuf,
     /// An absolute path, checked to be writable.
@@ -156,7 +156,7 @@ pub(super) fn inspect(
         newest_in_bucket,
         spec_warning: spec_file.warning,
         stored: spec_file.stored,
-        pause_epoch: pause_epoch(options, &spec),
+        pause: PlannedPause::new(options.pause_after_epoch, &spec),
         python,
         code,
         spec,
@@ -219,12 +219,6 @@ fn find_code(
         Err(_) if options.may_resume() || is_requeued() => Ok(None),
         found => found.map(Some).context("python.script can't be used"),
     }
-}
-
-/// A pause after the last epoch is ignored: the job finishes instead.
-fn pause_epoch(options: &RunOptions, spec: &JobSpec) -> Option<u32> {
-    let epoch = options.pause_after_epoch?;
-    (epoch < spec.training.epochs).then_some(epoch)
 }
 
 /// The slots that `--workers` needs on this machine, with those of the spares.

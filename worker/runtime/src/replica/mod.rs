@@ -29,6 +29,7 @@ mod liveness;
 mod load;
 mod loss_file;
 mod next_group;
+mod planned_pause;
 mod progress;
 pub(crate) mod replay;
 mod restore;

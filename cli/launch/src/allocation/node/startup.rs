@@ -11,6 +11,7 @@ use convoy_client::{Caller, CoordinatorAddress, Endpoints, JobsClient};
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
 use convoy_common::spec::CheckpointSpec;
+use convoy_common::timeline::PAUSE_EPOCH_VARIABLE;
 use convoy_coordinator::{Coordinator, CoordinatorSettings, ReplicaId, StartMode};
 use convoy_output::eprint_line;
 use convoy_telemetry::LogTarget;
@@ -174,6 +175,17 @@ async fn connect(launch: &LaunchConfig, admission: &Admission) -> anyhow::Result
     Ok(Caller::new(endpoints(coordinators)?))
 }
 
+/// The variables with this launch's settings, which the workers inherit from the agent.
+fn worker_settings(paths: &NodePaths<'_>) -> [(&'static str, String); 2] {
+    let minutes = paths.checkpoint_minutes.map(|minutes| minutes.to_string());
+    let minutes = minutes.unwrap_or_default();
+    let pause_epoch = paths.pause_epoch.map(|epoch| epoch.to_string());
+    [
+        (CheckpointSpec::MINUTES_VARIABLE, minutes),
+        (PAUSE_EPOCH_VARIABLE, pause_epoch.unwrap_or_default()),
+    ]
+}
+
 fn start_agent(
     launch: &LaunchConfig,
     admission: &Admission,
@@ -197,11 +209,7 @@ fn start_agent(
     if let Some(folder) = &paths.input_dir {
         command.env("CONVOY_CACHE", folder);
     }
-    let minutes = paths.checkpoint_minutes.map(|minutes| minutes.to_string());
-    command.env(
-        CheckpointSpec::MINUTES_VARIABLE,
-        minutes.unwrap_or_default(),
-    );
+    command.envs(worker_settings(paths));
     if let Some(python) = paths.python {
         command.arg("--python").arg(python);
     }
