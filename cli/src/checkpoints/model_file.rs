@@ -30,6 +30,25 @@ pub(crate) struct ModelArgument {
     trust: TrustFlag,
 }
 
+/// The file does not say which form its script has, so the hints fit all of them.
+fn script_model_error(script: &str) -> Diagnostic {
+    let headline = format!(
+        "this model was trained by {}, so Convoy has its weights but no graph to run or export",
+        printable(script)
+    );
+    Diagnostic::error(Code::OTHER, headline)
+        .hint("download the weights with `convoy fetch JOB --out model.safetensors`")
+        .hint(
+            "in Python, build the model as the script does, and call its load_state_dict() with \
+             weights = safetensors.torch.load_file(\"model.safetensors\")",
+        )
+        .hint(
+            "if setup() returns several modules or parameters, each name starts with its key; \
+             select \"G\" with \
+             {k.removeprefix(\"G.\"): v for k, v in weights.items() if k.startswith(\"G.\")}",
+        )
+}
+
 /// A model file. One that was exported from a checkpoint is temporary, and deleted on drop.
 pub(crate) struct ModelFile {
     path: PathBuf,
@@ -46,13 +65,7 @@ impl ModelFile {
         if let Ok(file) = WeightsFile::open(&model.path)
             && let Some(script) = file.metadata(SCRIPT_KEY)
         {
-            bail!(
-                "this model was trained by {}, so Convoy has its weights but no graph to run or \
-                 export. Download the weights with `convoy fetch JOB --out model.safetensors`. \
-                 Then, in Python, build the script's model() and call \
-                 load_state_dict(safetensors.torch.load_file(\"model.safetensors\")) on it",
-                printable(script)
-            );
+            bail!(script_model_error(script));
         }
         model.author.check_network(&model.path)?;
         Ok(model)
