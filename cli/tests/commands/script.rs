@@ -100,6 +100,24 @@ fn new_lists_the_parameters_and_writes_a_spec_that_validates() {
 }
 
 #[test]
+fn new_checks_and_writes_the_second_edition_unless_told_otherwise() {
+    for (flags, edition) in [("", Some(2)), (" --set python.edition=1", None)] {
+        let project = Project::new(100);
+        project.expect(&format!("new train.py{flags}"), 0, "next:");
+        let checked = project.dir.json("checked.json");
+        assert_eq!(checked["python"]["edition"].as_u64(), edition);
+        let spec = JobSpec::parse(&project.spec_text(), "train.toml").unwrap();
+        assert_eq!(spec.python.unwrap().later_edition().map(u64::from), edition);
+    }
+}
+
+#[test]
+fn check_without_the_flag_sees_no_gpus() {
+    let project = Project::with_script(r#"echo "GPUs: [${CUDA_VISIBLE_DEVICES-all}]""#);
+    project.expect("new train.py", 1, "GPUs: []");
+}
+
+#[test]
 fn batch_and_shards_follow_the_samples_the_workers_and_the_settings() {
     for (samples, flags, batch, shards) in [
         (5, "--workers=2", 4, 2),
@@ -268,4 +286,5 @@ fn commands_that_need_more_than_a_script_say_what_to_do() {
     ] {
         project.expect(command, 1, "`convoy fetch");
     }
+    project.expect("export m.safetensors --out m.onnx", 1, "removeprefix");
 }

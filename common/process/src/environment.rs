@@ -17,6 +17,10 @@ pub fn default_environment(on_gpu: bool) -> Environment {
         // Required for deterministic results; see "Results reproducibility" in the cuBLAS
         // documentation.
         environment.insert("CUBLAS_WORKSPACE_CONFIG".to_owned(), ":4096:8".to_owned());
+    } else {
+        // Otherwise a script that asks `torch.cuda.is_available()` would put some of its tensors on
+        // a GPU, while its model and batches are on the CPU.
+        environment.insert("CUDA_VISIBLE_DEVICES".to_owned(), String::new());
     }
     environment
 }
@@ -29,4 +33,17 @@ pub fn job_environment(spec_env: &Environment, threads: u32, on_gpu: bool) -> En
     environment.extend(spec_env.clone());
     environment.insert("OMP_NUM_THREADS".to_owned(), threads.to_string());
     environment
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worker_on_cpus_sees_no_gpus() {
+        let visible =
+            |on_gpu| job_environment(&Environment::new(), 1, on_gpu).remove("CUDA_VISIBLE_DEVICES");
+        assert_eq!(visible(false), Some(String::new()));
+        assert_eq!(visible(true), None);
+    }
 }

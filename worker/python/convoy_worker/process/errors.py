@@ -13,7 +13,7 @@ import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 
-from convoy_worker.process.known_errors import DEVICE_ASSERT, NO_GPU_ERROR, Note, explain
+from convoy_worker.process.known_errors import NO_GPU_ERROR, SCRIPTS_DEVICE_ERRORS, Note, explain
 from convoy_worker.process.tracebacks import (
     Origin,
     find_job_line,
@@ -173,7 +173,8 @@ def classify(error: BaseException, note: Note | None = None) -> ConvoyError:
     message = f"{type(error).__name__}: {error}"
     if LIBRARY_ERROR.search(message):
         message += pending_gpu_error()
-    is_device_fault = DEVICE_ERROR.search(str(error)) and DEVICE_ASSERT not in message
+    is_misuse = any(part in message for part in SCRIPTS_DEVICE_ERRORS)
+    is_device_fault = DEVICE_ERROR.search(str(error)) and not is_misuse
     is_node_error = isinstance(error, NODE_ERRORS) or is_device_fault
     note = note or explain(error, message)
     sample = vars(error).get(SAMPLE_ATTRIBUTE)

@@ -18,6 +18,9 @@ from convoy_worker.process.tracebacks import Origin, find_job_line, origin_of, r
 NO_GPU_ERROR = re.compile("not compiled with CUDA|Found no NVIDIA driver|No CUDA GPUs")
 # A kernel got an invalid argument. This would fail on any GPU, so the node is not at fault.
 DEVICE_ASSERT = "device-side assert triggered"
+# The script chose a GPU by its number. That too would fail on any node.
+INVALID_GPU = "invalid device ordinal"
+SCRIPTS_DEVICE_ERRORS = (DEVICE_ASSERT, INVALID_GPU)
 NONDETERMINISTIC_OPERATOR = "does not have a deterministic implementation"
 # The functions of torch and transformers that put samples together by default.
 COLLATE_FUNCTIONS = ("collate", "collate_tensor_fn", "torch_default_data_collator")
@@ -48,6 +51,10 @@ KNOWN_ERRORS = {
         "a label or an index is probably out of range, and the traceback may show a later line",
         ["run on the CPU to see the invalid value"],
     ),
+    INVALID_GPU: Note(
+        "a worker sees only one GPU, whose index is 0 for every rank",
+        ['replace .to(rank) with .to("cuda"), and delete torch.cuda.set_device(rank)'],
+    ),
     NONDETERMINISTIC_OPERATOR: Note(
         "this operator is nondeterministic, and the startup check did not reach it",
         ['avoid it, or set training.reproducibility = "fast"'],
@@ -65,7 +72,7 @@ NO_GPU_NOTE = Note(
     "the script uses a GPU, but this worker has none",
     [
         'remove .cuda() and "cuda" from the script, or use them only if torch.cuda.is_available()',
-        "to train on GPUs, pass --gpus to `convoy run`",
+        "to use GPUs, pass --gpus to `convoy new`, `convoy validate` and `convoy run`",
     ],
 )
 

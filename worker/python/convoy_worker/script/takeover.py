@@ -146,7 +146,11 @@ def on_device(check_arguments: Callable[[Any], None], on_gpu: bool) -> Callable[
 
     def check_for_worker(arguments: Any) -> None:
         arguments.use_cpu = not on_gpu
+        tf32 = arguments.tf32
+        # transformers refuses TF32 without a GPU, but such a script is often checked on a CPU.
+        arguments.tf32 = tf32 if on_gpu else None
         check_arguments(arguments)
+        arguments.tf32 = tf32
 
     return check_for_worker
 
