@@ -1,5 +1,5 @@
 //! Tests of `convoy run`, `doctor` and `bench` when several tasks of a Slurm step share one host's
-//! GPUs. Slurm is simulated through its environment variables.
+//! GPUs, and of the GPUs that a command gets. Slurm is simulated through its environment variables.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -8,7 +8,10 @@ use std::process::Command;
 use std::{fs, thread};
 
 use convoy_gpu_stand_in::StandIn;
-use harness::{Run, TestBench, TestFolder, binary, files_below, report_forbidden};
+use harness::coordinators::Coordinators;
+use harness::{
+    Daemon, Run, TestBench, TestFolder, binary, eventually, files_below, report_forbidden,
+};
 
 use crate::gpus::Gpus;
 
@@ -274,4 +277,59 @@ fn long_allreduce_across_gpu_nodes_uses_nccl() {
     };
     let text = run_tasks(slurm_tasks(&gpus, ["0", "1"], line), folder.path(), 0);
     assert!(text.contains("on 2 nodes, over NCCL"), "{text}");
+}
+
+/// `CUDA_VISIBLE_DEVICES` and `CUDA_DEVICE_ORDER` of a command with one slot, on an agent with one
+/// slot. The spec sets both, which must not select another GPU.
+fn gpus_of_command(gpus: &Gpus, configure: impl FnOnce(&mut Command)) -> String {
+    let (folder, coordinators) = (TestFolder::new(), Coordinators::start());
+    let mut agent = gpus.command("convoy-agent");
+    agent.args(["--coordinator", &coordinators.endpoints(), "--node-id", "a"]);
+    agent.args(["--gpus", "--slots=1", "--untried", "--work-dir", "work"]);
+    configure(agent.current_dir(&folder));
+    let _agent = Daemon::start(agent, &folder.path().join("agent.log"));
+    let (project, found) = (folder.path().join("project"), folder.path().join("found"));
+    fs::create_dir(&project).unwrap();
+    let script = "echo $CUDA_VISIBLE_DEVICES $CUDA_DEVICE_ORDER >";
+    fs::write(project.join("show.sh"), format!("{script} {found:?}")).unwrap();
+    let spec = "name = 'show'\ncommand.arguments = ['sh', 'show.sh']\n\
+                env = { CUDA_VISIBLE_DEVICES = '3', CUDA_DEVICE_ORDER = 'FASTEST_FIRST' }";
+    fs::write(project.join("job.toml"), spec).unwrap();
+    let mut submit = harness::convoy();
+    submit.args(["submit", "job.toml", "--workers=1"]);
+    submit.env("CONVOY_COORDINATORS", coordinators.endpoints());
+    let output = submit.current_dir(project).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let read = || fs::read_to_string(&found).unwrap_or_default();
+    eventually("the command to run", || read().ends_with('\n'));
+    read().trim().to_owned()
+}
+
+#[test]
+fn command_gets_the_index_that_its_gpu_has_among_those_that_it_can_open() {
+    let Some(gpus) = Gpus::stand_in(StandIn::new().devices(4)) else {
+        return;
+    };
+    let with_list = gpus_of_command(&gpus, |agent| {
+        agent.env("CUDA_VISIBLE_DEVICES", "2,1");
+    });
+    assert_eq!(with_list, "2 PCI_BUS_ID");
+    let in_cgroup = gpus_of_command(&gpus, |agent| {
+        agent.envs(StandIn::confined_to(2));
+    });
+    assert_eq!(in_cgroup, "0 PCI_BUS_ID");
+}
+
+#[test]
+#[ignore = "starts two clusters"]
+fn long_command_keeps_its_uuid_beside_a_lost_gpu_and_on_a_mig_slice() {
+    let Some(gpus) = Gpus::stand_in(StandIn::new().devices(2)) else {
+        return;
+    };
+    gpus.lose_device(0);
+    let found = gpus_of_command(&gpus, |_| {});
+    assert!(found.starts_with("GPU-"), "{found}");
+    let sliced = Gpus::stand_in(StandIn::new().devices(1).slices(2)).unwrap();
+    let found = gpus_of_command(&sliced, |_| {});
+    assert!(found.starts_with("MIG-"), "{found}");
 }

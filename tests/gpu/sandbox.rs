@@ -1,5 +1,6 @@
 //! Tests of members' jobs on GPUs, in their sandbox.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::{env, fs};
 
@@ -10,20 +11,22 @@ use serde_json::Value;
 
 use crate::gpus::skip_on_real_gpus;
 
-/// Gives the host a `/dev` with empty files for three GPUs, which the stand-in never opens.
+/// Gives the host a `/dev` with empty files for four GPUs, which the stand-in never opens.
 const START: &str = "mkdir -p dev/shm; mount -t tmpfs none dev/shm
     for name in null zero random urandom; do touch dev/$name; mount --bind /dev/$name dev/$name; done
-    touch dev/nvidiactl dev/nvidia0 dev/nvidia1 dev/nvidia2; mount --rbind dev /dev; exec \"$@\"";
+    touch dev/nvidiactl dev/nvidia0 dev/nvidia1 dev/nvidia2 dev/nvidia3
+    mount --rbind dev /dev; exec \"$@\"";
 
 /// In a sandbox, the ranks of the stand-in's NCCL meet in their job's temporary folder.
 fn start_node(
+    devices: u32,
     settings: &str,
     variables: impl Fn(&StandIn) -> Vec<(String, std::ffi::OsString)>,
 ) -> Option<(SharedNode, StandIn)> {
     if skip_on_real_gpus() {
         return None;
     }
-    let stand_in = StandIn::new().devices(3);
+    let stand_in = StandIn::new().devices(devices);
     // The stand-in's libtorch consists of links into the real one.
     let linked = Path::new(&stand_in.environment()["CONVOY_LIBTORCH"]).to_owned();
     let real = linked.join("version.py").canonicalize().unwrap();
@@ -45,7 +48,7 @@ fn assert_same_weights_for_both_users(node: &SharedNode, spec_file: &str) {
 }
 
 fn node_with_variables(settings: &str, more: &[(&str, &Path)]) -> Option<(SharedNode, StandIn)> {
-    start_node(settings, |stand_in| {
+    start_node(3, settings, |stand_in| {
         let more = more
             .iter()
             .map(|(name, value)| ((*name).to_owned(), value.into()));
@@ -186,7 +189,7 @@ fn long_sandboxed_script_computes_the_same_bits_on_gpus() {
         path.extend([":".as_ref(), site.path().as_os_str()]);
         Vec::from_iter(stand_in.environment().into_iter().chain(variables))
     };
-    let Some((node, _stand_in)) = start_node("", variables) else {
+    let Some((node, _stand_in)) = start_node(3, "", variables) else {
         return;
     };
     let on_gpu = "def after_step(model, progress):\n    assert model.rare.is_cuda";
@@ -213,4 +216,53 @@ fn long_command_gets_only_its_gpus_and_their_utilization_is_accounted() {
     );
     let pid = node.json(&format!("convoy describe {job}"))["workers"][0]["pid"].as_u64();
     assert_eq!(Sandboxed(pid.unwrap()).gpus().len(), 2);
+}
+
+/// The variables of a command with two workers of two GPUs, as one line for each worker.
+fn variables_of_gpu_groups(settings: &str) -> Option<Vec<String>> {
+    let (node, _stand_in) = start_node(4, settings, |stand_in| {
+        Vec::from_iter(stand_in.environment())
+    })?;
+    node.write(
+        "project/show.sh",
+        "echo found $CUDA_VISIBLE_DEVICES $CUDA_DEVICE_ORDER p2p=$NCCL_P2P_DISABLE host=$NCCL_HOSTID",
+    );
+    node.write(
+        "project/job.toml",
+        "name = 'show'\n[command]\narguments = ['sh', 'show.sh']\nslots = 2",
+    );
+    let job = node.run(User::Member, "convoy submit project/job.toml --workers 2");
+    assert_eq!(node.wait_for_end(&job)["state"], "finished");
+    let logs = node.run(User::Member, &format!("convoy logs {job}"));
+    let lines = logs.lines().filter_map(|line| line.split_once("found "));
+    let mut found = Vec::from_iter(lines.map(|(_, variables)| variables.to_owned()));
+    found.sort();
+    Some(found)
+}
+
+#[test]
+fn groups_of_a_command_count_their_own_gpus_and_are_separate_hosts_to_nccl() {
+    let Some(found) = variables_of_gpu_groups("") else {
+        return;
+    };
+    assert_eq!(found.len(), 2, "{found:?}");
+    let hosts = Vec::from_iter(found.iter().map(|line| {
+        let (gpus, rest) = line.split_once(' ').unwrap();
+        assert!(["0,1", "1,0"].contains(&gpus), "{found:?}");
+        rest.strip_prefix("PCI_BUS_ID p2p= host=").unwrap()
+    }));
+    assert!(hosts[0] != hosts[1] && !hosts.contains(&""), "{found:?}");
+}
+
+#[test]
+#[ignore = "differs from the previous test only in a setting"]
+fn long_groups_that_can_open_all_gpus_count_all_and_share_a_host() {
+    let Some(found) = variables_of_gpu_groups("member_nvlink = true") else {
+        return;
+    };
+    let gpus = found.iter().flat_map(|line| {
+        let gpus = line.strip_suffix(" PCI_BUS_ID p2p= host=").unwrap();
+        gpus.split(',')
+    });
+    assert_eq!(BTreeSet::from_iter(gpus), ["0", "1", "2", "3"].into());
 }

@@ -31,13 +31,13 @@ pub(crate) use leases::{GpuLease, GpuLeaseError};
 pub(crate) use monitor::Scope;
 pub(crate) use peer_access::{Admission, PeerAccess};
 
-const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
+pub(crate) const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
 
 /// Without this setting, CUDA numbers GPUs fastest first.
-const DEVICE_ORDER: (&str, &str) = ("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
+pub(crate) const DEVICE_ORDER: (&str, &str) = ("CUDA_DEVICE_ORDER", "PCI_BUS_ID");
 
 /// The variable by which NCCL identifies a host.
-const NCCL_HOST: &str = "NCCL_HOSTID";
+pub(crate) const NCCL_HOST: &str = "NCCL_HOSTID";
 
 /// The GPUs that workers may use.
 #[derive(Clone, Debug, Default)]

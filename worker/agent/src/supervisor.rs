@@ -6,6 +6,7 @@
 //! **Invariant:** the supervisor exits only after all its descendants have exited. Its exit code is
 //! 0 only if all ranks succeeded without being asked to stop.
 
+mod gpu_indexes;
 mod output;
 mod ranks;
 mod success_markers;
@@ -146,11 +147,13 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
     listen_for_shutdown(move |_| {
         let _ = sender.send(());
     })?;
+    let gpus = gpu_indexes::variables();
     let mut ranks = Ranks::new(parent)?;
     for local_rank in 0..command.processes() {
         let rank = variables::Rank {
             plan,
             command,
+            gpus: &gpus,
             local_rank,
         };
         let words = rank.arguments();

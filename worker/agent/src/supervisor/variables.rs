@@ -12,12 +12,11 @@ use convoy_process::Environment;
 
 use super::Plan;
 
-/// The agent sets this to the GPUs of the worker's slots, and a spec can't override that.
-const GPU_VARIABLE: &str = "CUDA_VISIBLE_DEVICES";
-
 pub(super) struct Rank<'a> {
     pub(super) plan: &'a Plan,
     pub(super) command: &'a CommandSpec,
+    /// The variables that select the GPUs of the worker's slots.
+    pub(super) gpus: &'a Environment,
     pub(super) local_rank: u32,
 }
 
@@ -69,7 +68,7 @@ impl Rank<'_> {
         let defaults = self.defaults().into_iter();
         process.envs(defaults.filter(|(name, _)| env::var_os(name).is_none()));
         process.envs(job_variables);
-        process.envs(env::var_os(GPU_VARIABLE).map(|gpus| (GPU_VARIABLE, gpus)));
+        process.envs(self.gpus);
         process.env("PWD", self.plan.working_folder());
         process.envs(self.convoy_variables());
         if self.command.torchrun {

@@ -21,7 +21,7 @@ use super::WorkerContext;
 use crate::commands::SupervisedCommand;
 use crate::errors::error_text;
 use crate::folders::JobFolders;
-use crate::gpus::{Admission, GpuLease, GpuLeaseError};
+use crate::gpus::{Admission, GpuLease, GpuLeaseError, NCCL_HOST};
 use crate::inputs::{Inputs, StagedInputs};
 use crate::limits::{DiskMonitor, WorkerCgroup, WorkerLimits};
 use crate::log_file::LogFile;
@@ -142,6 +142,8 @@ pub(super) async fn launch(
     // `outputs` collects the folders that the worker writes to. Their disks are monitored below.
     let (mut outputs, mut sandbox) = (folders.outputs(&worker.job), None);
     if let Some(sandboxes) = sandboxes {
+        let host = separate_nccl_host(worker, &resources);
+        command.envs(host.as_ref().map(|host| (NCCL_HOST, host)));
         let needs = WorkerNeeds {
             assignment,
             command: &command,
@@ -151,10 +153,7 @@ pub(super) async fn launch(
             outputs: &outputs,
             data: folders.spec.data_locations(),
             gpus: &device_files(context, &resources),
-            // The processes of a multi-GPU command share one sandbox, so they can access each
-            // other's GPUs.
-            has_all_gpus: resources.admission.has_all_gpus
-                || (supervised.is_some() && limits.slots > 1),
+            has_all_gpus: resources.admission.has_all_gpus || host.is_some(),
             limits,
         };
         let prepared = sandboxes.prepare(context, &needs);
@@ -191,6 +190,16 @@ pub(super) async fn launch(
         _python: resources.python,
         _admission: resources.admission,
     })
+}
+
+/// The processes of a multi-GPU command share one sandbox, so they can access each other's GPUs,
+/// but not those of the job's other workers. NCCL tries such access only within a host, so each of
+/// these sandboxes gets a host name of its own.
+fn separate_nccl_host(worker: &WorkerRef, resources: &Resources) -> Option<String> {
+    let spec = &resources.folders.spec;
+    let is_group = spec.command.is_some() && spec.slots_per_worker() > 1;
+    let has_only_own_gpus = resources.gpu.is_some() && !resources.admission.has_all_gpus;
+    (is_group && has_only_own_gpus).then(|| format!("{}-{}", worker.job, worker.worker))
 }
 
 fn join_cgroup(child: &Child, cgroup: Option<&WorkerCgroup>, worker: &WorkerRef) {
