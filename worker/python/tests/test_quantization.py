@@ -4,11 +4,14 @@ import copy
 
 import pytest
 import torch
+from convoy_worker.loss.buffer_check import BufferCheck
+from convoy_worker.loss.buffers import Buffers
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.state.format import load_entries
 from convoy_worker.state.quantizers import size_weight_quantizers
 from support.groups import Group, ScriptFailed, assert_kills_change_nothing
 from support.projects import assert_contains
+from torch.nn.utils import prune
 
 # Version 1 has the fused quantizers, and version 0 has those that resize their buffers in Python.
 QUANTIZED = """
@@ -156,3 +159,15 @@ def network():
     group = Group(project.linear(PRUNING, cure, STEP_FORM)).train(2)
     group.add_worker()
     assert group.train(2).digest() == Group(project).train(4).digest()
+
+
+def test_late_pruning_without_ranks_gets_a_warning():
+    warnings = []
+    layer = torch.nn.Linear(2, 2)
+    buffers = Buffers(layer, torch.device("cpu"))
+    check = BufferCheck(buffers, 1, lambda _code, *texts: warnings.extend(texts))
+    check.compare_with_mean(0, ends_epoch=True)
+    assert not warnings
+    prune.l1_unstructured(layer, "weight", 0.5)
+    check.compare_with_mean(1, ends_epoch=True)
+    assert_contains("\n".join(warnings), "model.weight_mask", "prune.identity()")

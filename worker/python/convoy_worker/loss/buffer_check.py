@@ -7,6 +7,7 @@ There are two checks. At startup, `LossChecks` compares the `digests` after two 
 During training, `compare_with_mean` catches buffers that only begin to differ later.
 
 `check_start_values` warns of the values from which the mean can't be computed well.
+`check_names` warns of buffers and parameters that training has added or removed.
 """
 
 from collections.abc import Iterable
@@ -18,6 +19,7 @@ from convoy_worker.loss.buffers import FRACTION_BITS, Buffers, find_buffer
 from convoy_worker.process.errors import Code, list_names
 from convoy_worker.process.warning_log import Warn
 from convoy_worker.script.attributes import Snapshot
+from convoy_worker.state.format import cures_for_new_tensors
 from convoy_worker.state.quantizers import is_quantizer_statistic
 from convoy_worker.tensors.packing import digest
 
@@ -37,6 +39,7 @@ class BufferCheck:
     def __init__(self, buffers: Buffers, data_shards: int, warn: Warn) -> None:
         self.buffers = buffers
         self.warn = warn
+        self.names = tensor_names(buffers.model)
         slots = [slot for group in buffers.groups for slot in group.slots.items()]
         # The module and key of each buffer that may still cause a warning, by its full name.
         self.watched = {
@@ -64,8 +67,13 @@ class BufferCheck:
                     )
 
     def compare_with_mean(self, step: int, ends_epoch: bool) -> None:
-        """Warns of buffers whose value after this worker's last shard differs from the mean."""
-        if not self.watched or not (ends_epoch or step % CHECK_EVERY_STEPS == 0):
+        """Warns of buffers whose value after this worker's last shard differs from the mean, and of
+        those that have no mean because they are new.
+        """
+        if not (ends_epoch or step % CHECK_EVERY_STEPS == 0):
+            return
+        self.check_names()
+        if not self.watched:
             return
         # Once a step's changes are applied, `start_views` hold the mean over all shards.
         are_close: dict[str, torch.Tensor] = {}
@@ -79,6 +87,18 @@ class BufferCheck:
         # Read all results together, so that the CPU synchronizes with the GPU only once.
         results = torch.stack(list(are_close.values())).tolist()
         self.report(name for name, is_close in zip(are_close, results, strict=True) if not is_close)
+
+    def check_names(self) -> None:
+        """Only warns, because a job that never needs a new worker can still finish."""
+        changed = sorted(self.names ^ tensor_names(self.buffers.model))
+        if changed:
+            cures = cures_for_new_tensors(changed)
+            self.warn(
+                Code.UNSAVED_STATE,
+                f"training has added or removed {list_names(changed)}, so a new worker or a "
+                "resumed job can't load the state",
+                *(cures or ["create all parameters and buffers where you build the model"]),
+            )
 
     def report(self, names: Iterable[str]) -> None:
         """Warns of these buffers, and stops watching them."""
@@ -95,6 +115,15 @@ class BufferCheck:
                 "queue or a memory bank",
                 "for those, set python.ranks = true, which gives each shard its own buffers",
             )
+
+
+def tensor_names(model: nn.Module) -> set[str]:
+    """Includes every name of a tied tensor, so that tying weights changes nothing."""
+    tensors = (
+        *model.named_parameters(remove_duplicate=False),
+        *model.named_buffers(remove_duplicate=False),
+    )
+    return {f"model.{name}" for name, _ in tensors}
 
 
 def has_inexact_mean(start: torch.Tensor, own: torch.Tensor) -> bool:

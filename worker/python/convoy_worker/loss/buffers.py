@@ -144,6 +144,7 @@ class Buffers:
     """A model's buffers, grouped by dtype. Empty and complex ones are left out."""
 
     def __init__(self, model: nn.Module, device: torch.device) -> None:
+        self.model = model
         prepare_quantized_modules(model)
         slots: dict[torch.dtype, dict[str, tuple[nn.Module, str]]] = {}
         for path, module in model.named_modules():
