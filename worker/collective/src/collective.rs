@@ -10,6 +10,7 @@ use crate::buffer::SharedBuffer;
 use crate::element::ReduceOp;
 use crate::error::CollectiveError;
 use crate::holders::Holders;
+use crate::stalls::GpuStalls;
 
 /// Identifies an operation's point in training. It is sent with every operation, so that ranks that
 /// are out of step fail instead of reducing unrelated values.
@@ -140,6 +141,21 @@ pub trait Collective: Send + Sync {
     /// The error that broke the collective before the operation was complete. The buffer's content
     /// is undefined then.
     fn wait(&self, ticket: Ticket) -> Result<(), CollectiveError>;
+
+    /// Makes later work on the first GPU's default stream wait for all operations on GPU buffers
+    /// that were submitted so far. Unlike [`Collective::wait`], which must still be called, it does
+    /// not wait for the GPU itself. If an operation fails, that work sees undefined values.
+    ///
+    /// # Errors
+    /// If the collective is broken.
+    fn wait_on_gpu(&self) -> Result<(), CollectiveError> {
+        Ok(())
+    }
+
+    /// The record of how long [`Collective::wait_on_gpu`] holds up the GPU.
+    fn gpu_stalls(&self) -> Arc<GpuStalls> {
+        Arc::default()
+    }
 
     /// A handle that aborts the collective from any thread.
     fn abort_handle(&self) -> AbortHandle;

@@ -23,6 +23,7 @@ mod in_process;
 mod operation;
 mod queue;
 mod ring;
+mod stalls;
 mod sync;
 mod verify;
 mod wake;
@@ -40,4 +41,5 @@ pub use in_process::InProcess;
 #[doc(hidden)]
 pub use ring::fuzzing;
 pub use ring::{Identity, Peer, Peers, RingKey, RingListener, TcpRing};
+pub use stalls::GpuStalls;
 pub use verify::verify;

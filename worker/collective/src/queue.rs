@@ -32,6 +32,8 @@ pub(crate) struct Queue<R> {
 struct QueueState<R> {
     waiting: VecDeque<Operation<R>>,
     submitted: u64,
+    /// How many operations are on a GPU's stream, or were. The ring leaves this at 0.
+    launched: u64,
     completed: u64,
     /// The first error. Set only once the thread no longer accesses any buffer.
     failure: Option<CollectiveError>,
@@ -49,6 +51,7 @@ impl<R> Queue<R> {
             state: Mutex::new(QueueState {
                 waiting,
                 submitted: 0,
+                launched: 0,
                 completed: 0,
                 failure: None,
                 parked: false,
@@ -150,6 +153,16 @@ impl<R> Queue<R> {
         outcome
     }
 
+    /// Waits until all submitted operations have been launched, and returns their number.
+    pub(crate) fn wait_until_launched(&self) -> Result<u64, CollectiveError> {
+        let is_launching =
+            |state: &mut QueueState<R>| state.launched < state.submitted && state.failure.is_none();
+        let state = self.progressed.wait_while(self.lock(), is_launching);
+        let state = state.unwrap_or_else(PoisonError::into_inner);
+        self.check_state(&state)?;
+        Ok(state.launched)
+    }
+
     /// Signals the thread to exit.
     pub(crate) fn close(&self) {
         self.closing.store(true, Ordering::Release);
@@ -175,6 +188,11 @@ impl<R> Queue<R> {
 
     pub(crate) fn has_blocked_callers(&self) -> bool {
         self.blocked_callers.load(Ordering::Relaxed) > 0
+    }
+
+    pub(crate) fn mark_launched(&self) {
+        self.lock().launched += 1;
+        self.progressed.notify_all();
     }
 
     /// Marks the oldest operation complete. The thread must have dropped its buffer.

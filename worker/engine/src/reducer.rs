@@ -2,6 +2,7 @@
 //! [`Collective`].
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use convoy_collective::{Collective, CollectiveError, OpTag, ReduceOp, SharedBuffer, Ticket};
 use convoy_step::reduce::{ReduceError, ReduceTag, Reducer};
@@ -54,6 +55,14 @@ impl Reducer for GroupReducer {
         ticket.map_or(Ok(()), |ticket| {
             self.collective.wait(ticket).map_err(reduce_error)
         })
+    }
+
+    fn wait_on_gpu(&self) -> Result<(), ReduceError> {
+        self.collective.wait_on_gpu().map_err(reduce_error)
+    }
+
+    fn gpu_stall_time(&self) -> Duration {
+        self.collective.gpu_stalls().total()
     }
 
     fn needs_confirmation(&self) -> bool {

@@ -2,6 +2,7 @@
 //! early and awaited late.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use convoy_common::ids::{Generation, Phase, StepIndex};
 
@@ -38,6 +39,20 @@ pub trait Reducer: Send + Sync {
     /// # Errors
     /// If the group broke or was aborted.
     fn wait(&self, region: usize) -> Result<(), ReduceError>;
+
+    /// Lets later work on the GPU use the submitted regions in GPU memory, without waiting for the
+    /// GPU. `wait` must still be called.
+    ///
+    /// # Errors
+    /// If the group broke or was aborted.
+    fn wait_on_gpu(&self) -> Result<(), ReduceError> {
+        Ok(())
+    }
+
+    /// How long [`Reducer::wait_on_gpu`] has held up the GPU in total.
+    fn gpu_stall_time(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Whether a step's reductions are known to be valid only once its counters have been reduced
     /// too, as with NCCL. If so, submit the counters after all other reductions are complete.

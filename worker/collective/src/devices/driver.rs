@@ -123,6 +123,8 @@ pub(super) struct Stream {
 
 // SAFETY: streams belong to a context, not to a thread.
 unsafe impl Send for Stream {}
+// SAFETY: the driver lets several threads queue work on one stream.
+unsafe impl Sync for Stream {}
 
 impl Stream {
     /// Creates a stream that doesn't synchronise with the default stream. The device must be
@@ -142,14 +144,6 @@ impl Stream {
     /// The raw handle, for NCCL.
     pub(super) fn raw(&self) -> sys::CUstream {
         self.raw
-    }
-
-    /// Makes later work on this stream wait for `event`.
-    pub(super) fn wait_for(&self, event: &Event) -> Result<(), CollectiveError> {
-        let flags = sys::CUevent_wait_flags::CU_EVENT_WAIT_DEFAULT;
-        // SAFETY: both handles live as long as their owners.
-        unsafe { result::stream::wait_event(self.raw, event.raw, flags) }
-            .map_err(|error| driver_error("make a CUDA stream wait for an event", error))
     }
 }
 
@@ -177,6 +171,15 @@ impl Event {
         // SAFETY: both handles live as long as their owners; the default stream is always valid.
         unsafe { result::event::record(self.raw, stream) }
             .map_err(|error| driver_error("record a GPU event", error))
+    }
+
+    /// Makes later work on `stream` wait for the event. `None` is the default stream.
+    pub(super) fn block(&self, stream: Option<&Stream>) -> Result<(), CollectiveError> {
+        let stream = stream.map_or_else(result::stream::null, Stream::raw);
+        let flags = sys::CUevent_wait_flags::CU_EVENT_WAIT_DEFAULT;
+        // SAFETY: both handles live as long as their owners; the default stream is always valid.
+        unsafe { result::stream::wait_event(stream, self.raw, flags) }
+            .map_err(|error| driver_error("make a CUDA stream wait for an event", error))
     }
 
     /// Whether the work before the event has completed.

@@ -7,8 +7,9 @@
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use super::driver::{Device, Event, EventPool};
+use super::driver::{Device, Event, EventPool, Stream};
 use super::progress_thread::DeviceRequest;
+use super::stream_waits::StreamWaits;
 use crate::buffer::{HostBuffer, SharedBuffer};
 use crate::collective::{Collective, OpTag, ReadyEvent, Ticket};
 use crate::element::ReduceOp;
@@ -24,6 +25,9 @@ pub(super) struct CommunicatorHandle {
     pub(super) device: Arc<Device>,
     pub(super) events: Arc<EventPool>,
     pub(super) queue: Arc<Queue<DeviceRequest>>,
+    /// The stream on which the operations run.
+    pub(super) stream: Arc<Stream>,
+    pub(super) stream_waits: Arc<StreamWaits>,
     /// The latest check, over the ring, that all ranks are in the same phase of a step.
     pub(super) last_tag_check: Mutex<Option<TagCheck>>,
     pub(super) thread: Option<JoinHandle<()>>,
@@ -90,6 +94,13 @@ impl CommunicatorHandle {
         let Ticket(ticket) = ring.submit(empty, ReduceOp::Sum, tag, ReadyEvent::Immediate)?;
         *last_tag_check = Some(TagCheck { tag, ticket });
         Ok(())
+    }
+
+    /// See [`Collective::wait_on_gpu`].
+    pub(super) fn wait_on_gpu(&self) -> Result<(), CollectiveError> {
+        let operations = self.queue.wait_until_launched()?;
+        self.device.make_current()?;
+        self.stream_waits.add(&self.stream, operations)
     }
 
     /// Waits for the NCCL operation, and then for the latest tag check.

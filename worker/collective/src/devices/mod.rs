@@ -11,19 +11,20 @@
 //! hangs before that, the process must exit ([`GpuTimeouts::on_hang`]).
 
 mod bounce;
+mod connect;
 mod driver;
 mod handle;
 mod nccl;
 mod progress_thread;
 mod shrink;
+mod stream_waits;
 mod verify;
 mod watchdog;
 mod worker_gpus;
 
-use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use convoy_common::ids::Rank;
 
@@ -34,17 +35,14 @@ use crate::element::ReduceOp;
 use crate::error::CollectiveError;
 use crate::holders::Holders;
 use crate::operation::Request;
-use crate::queue::Queue;
 use crate::ring::TcpRing;
+use crate::stalls::GpuStalls;
 use crate::verify::NO_STEP_TAG;
 
-use bounce::BounceBuffer;
+use driver::Device;
 pub use driver::check_driver;
-use driver::{Device, EventPool, Stream};
 use handle::{CommunicatorHandle, ON_DEVICE, ORDINAL_SHIFT};
-use nccl::{Communicator, Nccl, Progress, UniqueId};
-use progress_thread::{ProgressThread, check_timeout};
-use watchdog::Watchdog;
+use nccl::Nccl;
 pub use worker_gpus::WorkerGpus;
 
 /// The timeouts of a GPU group.
@@ -78,6 +76,7 @@ pub struct DeviceGroup {
     ring: Arc<TcpRing>,
     gpus: Arc<WorkerGpus>,
     has_older_members: bool,
+    stalls: Arc<GpuStalls>,
     /// Indexed by GPU ordinal. Set once the GPUs are connected, and never in a group of one.
     communicators: OnceLock<Vec<CommunicatorHandle>>,
 }
@@ -107,6 +106,7 @@ impl DeviceGroup {
         Self {
             gpus,
             has_older_members: false,
+            stalls: Arc::default(),
             ring: Arc::new(ring),
             communicators: OnceLock::new(),
         }
@@ -118,104 +118,6 @@ impl DeviceGroup {
     pub fn with_older_members(mut self, has_older_members: bool) -> Self {
         self.has_older_members = has_older_members;
         self
-    }
-
-    /// Gets a communicator for one GPU and starts its thread. Shrinks the previous group's
-    /// communicator (`parent`) to the remaining members if possible, and otherwise creates one.
-    fn connect(&self, ordinal: usize) -> Result<CommunicatorHandle, CollectiveError> {
-        let (device, timeouts) = (Device::open(ordinal)?, &self.gpus.timeouts);
-        let bounce = BounceBuffer::new(&device)?;
-        let (parent, revoked_slot) = self.gpus.replace_slot(ordinal);
-        let shrunk = match self.has_older_members {
-            true => Ok(None),
-            false => shrink::try_shrink(parent.as_ref(), &self.ring, timeouts),
-        };
-        // The parent is no longer needed, whether or not the shrink succeeded.
-        if let Some(parent) = parent {
-            parent.abort(timeouts);
-        }
-        let communicator = match shrunk? {
-            Some(communicator) => communicator,
-            None => self.new_communicator(&device)?,
-        };
-        let stream = Stream::with_high_priority(&device)?;
-        let queue = Queue::new(self.abort_handle()).map_err(|source| {
-            CollectiveError::system("create an eventfd for NCCL communication", source)
-        })?;
-        let event_pool = Arc::new(EventPool::new(Arc::clone(&device)));
-        let state = ProgressThread {
-            device: Arc::clone(&device),
-            communicator,
-            revoked_slot,
-            stream,
-            bounce,
-            events: Arc::clone(&event_pool),
-            ring: Arc::clone(&self.ring),
-            timeouts: timeouts.clone(),
-            in_flight: VecDeque::new(),
-            launching: None,
-            ring_broken_since: None,
-        };
-        let thread_queue = Arc::clone(&queue);
-        let thread = std::thread::Builder::new()
-            .name("gpu-group".to_owned())
-            .spawn(move || progress_thread::run(state, &thread_queue))
-            .map_err(|source| {
-                CollectiveError::system("start the thread that runs NCCL operations", source)
-            })?;
-        Ok(CommunicatorHandle {
-            ordinal,
-            device,
-            events: event_pool,
-            queue,
-            last_tag_check: Mutex::new(None),
-            thread: Some(thread),
-        })
-    }
-
-    fn new_communicator(&self, device: &Arc<Device>) -> Result<Communicator, CollectiveError> {
-        let nccl = Nccl::get()?;
-        let id = self.agree_on_id(&nccl)?;
-        let communicator = Communicator::start_init(nccl, &id, self.rank().0, self.world())?;
-        if let Err(error) = self.wait_until_joined(&communicator) {
-            // Dropping the communicator aborts it, which can hang in the driver.
-            let _watchdog = Watchdog::watch(device, &self.gpus.timeouts);
-            drop(communicator);
-            return Err(error);
-        }
-        Ok(communicator)
-    }
-
-    /// Distributes rank 0's NCCL unique id over the ring and checks that the NCCL versions match.
-    /// Also acts as a barrier.
-    fn agree_on_id(&self, nccl: &Nccl) -> Result<UniqueId, CollectiveError> {
-        // One word for the version, then 16 for the id. The other ranks contribute zeroes, so the
-        // sum is a broadcast.
-        let mut words = [0; 17];
-        if self.rank() == Rank(0) {
-            words[0] = nccl.version().0;
-            words[1..].copy_from_slice(&nccl.unique_id()?);
-        }
-        let received = ring_sum(&self.ring, words.into())?;
-        let (rank0_version, own_version) = (nccl::Version(received[0]), nccl.version());
-        if rank0_version != own_version {
-            let message = format!(
-                "rank 0 has NCCL {rank0_version}, but this rank has {own_version}: the versions must match"
-            );
-            return Err(CollectiveError::device("join an NCCL group", message));
-        }
-        Ok(std::array::from_fn(|word| received[1 + word]))
-    }
-
-    fn wait_until_joined(&self, communicator: &Communicator) -> Result<(), CollectiveError> {
-        let started = Instant::now();
-        let action = "connecting the workers' GPUs (CONVOY_STARTUP_TIMEOUT_S)";
-        while communicator.progress()? == Progress::Pending {
-            check_timeout(&action, started, self.gpus.timeouts.connect)?;
-            self.ring.check()?;
-            std::thread::sleep(JOIN_POLL_PERIOD);
-        }
-        Ok(())
     }
 
     /// The communicator for `buffer`, or `None` if the ring handles it (host memory, or a group of
@@ -254,9 +156,6 @@ fn ring_sum(ring: &TcpRing, values: Vec<i64>) -> Result<Vec<i64>, CollectiveErro
     )?)?;
     Ok(buffer.values().to_vec())
 }
-
-/// Polling faster gains nothing: creating a communicator takes tenths of a second or more.
-const JOIN_POLL_PERIOD: Duration = Duration::from_millis(1);
 
 impl Collective for DeviceGroup {
     fn connect_devices(&self) -> Result<(), CollectiveError> {
@@ -357,6 +256,15 @@ impl Collective for DeviceGroup {
             Some(handle) if ticket.0 & ON_DEVICE != 0 => handle.wait(&self.ring, ticket),
             Some(_) | None => self.ring.wait(ticket),
         }
+    }
+
+    fn wait_on_gpu(&self) -> Result<(), CollectiveError> {
+        let first = self.communicators.get().and_then(|handles| handles.first());
+        first.map_or(Ok(()), CommunicatorHandle::wait_on_gpu)
+    }
+
+    fn gpu_stalls(&self) -> Arc<GpuStalls> {
+        Arc::clone(&self.stalls)
     }
 
     fn abort_handle(&self) -> AbortHandle {

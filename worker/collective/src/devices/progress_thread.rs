@@ -16,6 +16,7 @@ use super::bounce::BounceBuffer;
 use super::driver::{Device, Event, EventPool, POLL_PERIOD, Stream};
 use super::nccl::{Communicator, Progress};
 use super::shrink::{RevokedCommunicator, RevokedSlot};
+use super::stream_waits::StreamWaits;
 use super::watchdog::Watchdog;
 use crate::buffer::{MemoryLocation, SharedBuffer};
 use crate::collective::Collective;
@@ -58,7 +59,8 @@ pub(super) struct ProgressThread {
     pub(super) communicator: Communicator,
     /// Where to leave the communicator if the group breaks, so that the next group can shrink it.
     pub(super) revoked_slot: Weak<RevokedSlot>,
-    pub(super) stream: Stream,
+    pub(super) stream: Arc<Stream>,
+    pub(super) stream_waits: Arc<StreamWaits>,
     /// Stages host buffers on the GPU, where NCCL can use them.
     pub(super) bounce: BounceBuffer,
     pub(super) events: Arc<EventPool>,
@@ -106,8 +108,12 @@ impl ProgressThread {
                 && let Some(operation) = queue.next()
             {
                 self.launch(operation, queue)?;
+                queue.mark_launched();
             }
-            if !self.complete_finished(queue)? {
+            let any_completed = self.complete_finished(queue)?;
+            let oldest = self.in_flight.front().map(|oldest| oldest.header.sequence);
+            self.stream_waits.observe(oldest)?;
+            if !any_completed {
                 self.wait_for_work(queue)?;
             }
         }
@@ -156,7 +162,7 @@ impl ProgressThread {
             buffer,
         } = operation;
         let started = Instant::now();
-        self.stream.wait_for(&ready)?;
+        ready.block(Some(&self.stream))?;
         self.launching = Some(Arc::clone(&buffer));
         let (address, len) = match buffer.location() {
             MemoryLocation::Device { address, .. } => (address, buffer.len()),
@@ -280,6 +286,7 @@ impl ProgressThread {
             Some(_) | None => drop(self.communicator),
         }
         self.device.drain(Some(&self.stream));
+        self.stream_waits.end();
         // Freeing waits for the device, so it is done under the watchdog.
         drop(self.bounce);
     }

@@ -9,11 +9,12 @@ use std::time::Instant;
 
 use convoy_common::order::mix;
 
+use super::connect::JOIN_POLL_PERIOD;
 use super::driver::Device;
 use super::nccl::{Communicator, Progress};
 use super::progress_thread::check_timeout;
 use super::watchdog::Watchdog;
-use super::{GpuTimeouts, JOIN_POLL_PERIOD, ring_sum};
+use super::{GpuTimeouts, ring_sum};
 use crate::collective::Collective;
 use crate::error::CollectiveError;
 use crate::ring::{Identity, TcpRing};

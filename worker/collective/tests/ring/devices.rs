@@ -227,6 +227,26 @@ fn operation_waits_for_earlier_kernels() {
 }
 
 #[test]
+fn gpu_that_waits_for_a_late_member_is_stalled_while_its_host_goes_on() {
+    let _stream_lock = DEFAULT_STREAM.lock();
+    with_timeout(|| {
+        let groups = groups(2);
+        let stalls = groups[0].gpu_stalls();
+        let early = groups[0].submit_in_step(DeviceBuffer::new([1]), ReduceOp::Sum, tag(0));
+        groups[0].wait_on_gpu().unwrap();
+        while !stalls.is_stalled() {
+            std::thread::yield_now();
+        }
+        // The late member shares the stalled stream, so only an abort can end the stall.
+        groups[0].abort_handle().abort("the member was lost");
+        groups[0].wait(early.unwrap()).unwrap_err();
+        assert!(!stalls.is_stalled());
+        assert!(stalls.total() > Duration::ZERO);
+        groups[0].wait_on_gpu().unwrap_err();
+    });
+}
+
+#[test]
 fn nccl_error_message_is_included_in_the_error() {
     let groups = groups(2);
     for (fault, expected) in [

@@ -186,6 +186,7 @@ impl Training {
         let has_spares = joined.roles.owners() < ring.world();
         let reducer = GroupReducer::new(Arc::clone(ring), engine.prepare_reductions(has_spares));
         engine.connect(self.liveness.instrument(reducer), joined.version);
+        self.liveness.watch_gpu(ring.gpu_stalls());
         // Reset the reduction count, which may differ between members if the previous ring failed.
         self.liveness.on_group_entered();
         let rank_and_world = (ring.rank(), ring.world());

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use convoy_collective::GpuStalls;
 use convoy_common::ids::{Generation, Phase, Position, StepIndex};
 use convoy_step::reduce::{ReduceError, ReduceTag, Reducer};
 use convoy_step::times::StepTimes;
@@ -24,6 +25,8 @@ pub(crate) struct Liveness {
     step: AtomicU64,
     phase: AtomicU8,
     is_waiting: AtomicBool,
+    /// The current group's record. The GPU may wait for other members while the thread does not.
+    gpu_stalls: Mutex<Arc<GpuStalls>>,
     waits_for_disk: AtomicBool,
     progress_ticks: AtomicU64,
     reductions: AtomicU64,
@@ -211,7 +214,8 @@ impl Liveness {
                 step: StepIndex(self.step.load(Ordering::Relaxed)),
                 phase: phase.unwrap_or_default(),
             },
-            waits_for_others: self.is_waiting.load(Ordering::Relaxed),
+            waits_for_others: self.is_waiting.load(Ordering::Relaxed)
+                || self.gpu_stalls().is_stalled(),
             waits_for_disk: self.waits_for_disk.load(Ordering::Relaxed),
             progress_ticks: self.progress_ticks.load(Ordering::Relaxed),
             reductions: self.reductions.load(Ordering::Relaxed),
@@ -244,6 +248,10 @@ impl Liveness {
     /// Sets the reduction count to the same value on all members, however they joined.
     pub(super) fn on_group_entered(&self) {
         self.reductions.store(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn watch_gpu(&self, stalls: Arc<GpuStalls>) {
+        *self.gpu_stalls() = stalls;
     }
 
     /// Wraps `reducer` so that its calls are recorded here.
@@ -280,6 +288,11 @@ impl Liveness {
 
     fn computed(&self) -> MutexGuard<'_, ComputeTotals> {
         self.computed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn gpu_stalls(&self) -> MutexGuard<'_, Arc<GpuStalls>> {
+        let stalls = self.gpu_stalls.lock();
+        stalls.unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn tick(&self) {
@@ -320,6 +333,14 @@ impl<R: Reducer> Reducer for InstrumentedReducer<R> {
 
     fn wait(&self, region: usize) -> Result<(), ReduceError> {
         self.liveness.wait(|| self.reducer.wait(region))
+    }
+
+    fn wait_on_gpu(&self) -> Result<(), ReduceError> {
+        self.liveness.wait_uncounted(|| self.reducer.wait_on_gpu())
+    }
+
+    fn gpu_stall_time(&self) -> Duration {
+        self.reducer.gpu_stall_time()
     }
 
     fn needs_confirmation(&self) -> bool {
