@@ -28,6 +28,15 @@ class Exchange:
     def wait(self) -> None:
         """Waits for all submitted all-reduces."""
 
+    def wait_on_gpu(self) -> None:
+        """Makes the default stream wait for the all-reduces of GPU tensors. The host goes on."""
+
+    def group_number(self) -> int:
+        """Changes whenever this worker joins a new group."""
+
+    def is_pipelined(self) -> bool:
+        """False if a member of the group needs a header before each collective."""
+
     def confirm(self) -> None:
         """Like `wait`, but also verifies that the results are valid."""
 
@@ -60,6 +69,27 @@ def add_gradient(
 
 def to_floats(sums: Tensor, factor: float) -> None:
     """Converts int32 values to float32 in place, and multiplies them by `factor`."""
+
+def magnitudes(tensors: list[Tensor]) -> list[float]:
+    """The largest absolute value of each float32 tensor, or infinity if it contains a NaN."""
+
+def add_gradients(
+    gradients: list[Tensor | None],
+    sums: Tensor,
+    offsets: list[int],
+    rounding: tuple[list[float], float] | None,
+    is_first: bool,
+) -> None:
+    """Like `add_gradient`, for all parameters of a bucket. `rounding` is (scales, limit)."""
+
+def write_means(
+    gradients: list[Tensor | None],
+    sums: Tensor,
+    offsets: list[int],
+    divisors: list[float],
+    are_integers: bool,
+) -> None:
+    """Overwrites each gradient with its part of `sums`, divided by its divisor."""
 
 def bucket_layout(
     sizes: list[int], groups: list[int], on_gpu: bool

@@ -88,7 +88,10 @@ impl GroupVersion {
     pub const POSTPONED_EVALUATIONS: Self = Self(6);
     /// The values that a user's script logs in a step are averaged over the members.
     pub const LOGGED_VALUES: Self = Self(7);
-    pub const NEWEST: Self = Self::LOGGED_VALUES;
+    /// Scripts with ranks keep many all-reduces in flight, and send a header together with its
+    /// payload.
+    pub const PIPELINED_RANKS: Self = Self(8);
+    pub const NEWEST: Self = Self::PIPELINED_RANKS;
 }
 
 /// Times all-reduces of a buffer on a worker's device, for `convoy bench allreduce`.

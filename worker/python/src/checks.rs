@@ -26,7 +26,7 @@ use crate::state::digest_of_text;
 
 /// Increment this when a change to kernels, buckets, digests or state transfer makes GPU workers
 /// incompatible with older ones.
-const GPU_STEP_VERSION: u32 = 2;
+const GPU_STEP_VERSION: u32 = 3;
 
 /// Short descriptions by name: the digests of a probe, or the values of attributes.
 pub(crate) type Snapshot = BTreeMap<String, String>;

@@ -123,6 +123,7 @@ impl Engine for ScriptEngine {
 
     fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion) {
         self.reducer = reducer;
+        self.slots.connect(version);
         let logs_values = version >= GroupVersion::LOGGED_VALUES;
         self.logged_names = logs_values.then(|| LoggedNames::new(self.spec.data_shards()));
         self.latest.logged_values.clear();

@@ -1,14 +1,14 @@
 //! Runs the all-reduces that a script *with ranks* (one that uses `torch.distributed`) requests
 //! during a step.
 //!
-//! Their number and sizes are not known in advance. So each operation, sum or maximum, has one
-//! [`Slot`], which holds the tensor that Python has submitted.
+//! Their number and sizes are not known in advance. So the reducer is given [`Slot`]s for sums and
+//! for maxima, each of which holds a tensor that Python has submitted.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use convoy_collective::{HostBuffer, ReduceOp};
-use convoy_engine::SharedReduction;
+use convoy_engine::{GroupVersion, SharedReduction};
 use convoy_step::reduce::ReduceError;
 use pyo3::prelude::*;
 
@@ -16,17 +16,30 @@ use crate::link::{Link, group_broken};
 use crate::slot::Slot;
 use crate::tensor::TensorBuffer;
 
-/// `SUM`, `MAX` and `CONFIRMATION` are indexes into [`Slots::reductions`].
-const SUM: usize = 0;
-const MAX: usize = 1;
+/// The index of the confirmation in [`Slots::reductions`]. It follows the first sum and the first
+/// maximum, which are all that older members use.
 const CONFIRMATION: usize = 2;
 
+/// How many all-reduces may be in flight before the host waits. ResNet-152 with `SyncBatchNorm`
+/// makes about 330 in a step.
+const MAX_IN_FLIGHT: usize = 512;
+
+/// The buffers of one group's all-reduces.
 #[derive(Clone)]
 pub(crate) struct Slots {
-    sum: Arc<Slot>,
-    max: Arc<Slot>,
+    pairs: Arc<[SlotPair]>,
     /// An extra reduction that validates the earlier ones; see `Collective::needs_confirmation`.
     confirmation: Arc<HostBuffer<i64>>,
+    /// Counts the groups that this worker has joined.
+    group_number: u64,
+    /// Whether all members have [`GroupVersion::PIPELINED_RANKS`].
+    is_pipelined: bool,
+}
+
+#[derive(Default)]
+struct SlotPair {
+    sum: Arc<Slot>,
+    max: Arc<Slot>,
 }
 
 /// The reductions of one step. Clones share their state, and any rank's thread may use them.
@@ -37,46 +50,81 @@ pub(crate) struct Exchange {
     slots: Slots,
     /// The reducer's index for the first slot.
     first_index: usize,
-    waited: Arc<Mutex<Duration>>,
+    /// How long the GPU had been stalled before this step.
+    stalled_before: Duration,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    submitted: usize,
+    filled: Vec<Arc<Slot>>,
+    /// The time for which the host has waited.
+    waited: Duration,
 }
 
 impl Slots {
     pub(crate) fn new() -> Self {
+        let pairs = std::iter::repeat_with(SlotPair::default).take(MAX_IN_FLIGHT);
         Self {
-            sum: Arc::default(),
-            max: Arc::default(),
+            pairs: pairs.collect(),
             confirmation: Arc::new(HostBuffer::new(vec![0])),
+            group_number: 0,
+            is_pipelined: true,
         }
     }
 
-    pub(crate) fn reductions(&self) -> [SharedReduction; 3] {
-        [
-            (Arc::clone(&self.sum) as _, ReduceOp::Sum),
-            (Arc::clone(&self.max) as _, ReduceOp::Max),
-            (Arc::clone(&self.confirmation) as _, ReduceOp::Sum),
-        ]
+    /// Call this for each new group.
+    pub(crate) fn connect(&mut self, version: GroupVersion) {
+        self.group_number += 1;
+        self.is_pipelined = version >= GroupVersion::PIPELINED_RANKS;
+    }
+
+    pub(crate) fn reductions(&self) -> Vec<SharedReduction> {
+        let mut reductions: Vec<SharedReduction> = Vec::new();
+        for pair in self.pairs.iter() {
+            reductions.push((Arc::clone(&pair.sum) as _, ReduceOp::Sum));
+            reductions.push((Arc::clone(&pair.max) as _, ReduceOp::Max));
+        }
+        let confirmation = (Arc::clone(&self.confirmation) as _, ReduceOp::Sum);
+        reductions.insert(CONFIRMATION, confirmation);
+        reductions
+    }
+
+    /// The slot for the step's all-reduce with this number, and its index in [`Self::reductions`].
+    /// The members compare the index, so it must not depend on when a member has waited.
+    fn choose(&self, number: usize, is_max: bool) -> (&Arc<Slot>, usize) {
+        let pair_count = if self.is_pipelined { MAX_IN_FLIGHT } else { 1 };
+        let pair_index = number % pair_count;
+        let pair = &self.pairs[pair_index];
+        let slot = if is_max { &pair.max } else { &pair.sum };
+        let index = 2 * pair_index + usize::from(is_max);
+        (slot, index + usize::from(index >= CONFIRMATION))
     }
 }
 
 #[pymethods]
 impl Exchange {
-    /// Starts an all-reduce. Waits first if the previous one of its kind is not complete.
+    /// Starts an all-reduce. Waits first if its slot is still in use.
     fn submit(&self, py: Python<'_>, tensor: TensorBuffer, is_max: bool) -> PyResult<()> {
-        let (slot, position) = if is_max {
-            (&self.slots.max, MAX)
-        } else {
-            (&self.slots.sum, SUM)
-        };
+        let number = self.state().submitted;
+        let (slot, index) = self.slots.choose(number, is_max);
         if slot.is_filled() {
             self.wait(py)?;
         }
         slot.fill(Arc::new(tensor));
-        let index = self.first_index + position;
+        self.state().submitted += 1;
+        self.state().filled.push(Arc::clone(slot));
+        let index = self.first_index + index;
         self.link.submit(index).map_err(group_broken)
     }
 
     fn wait(&self, py: Python<'_>) -> PyResult<()> {
         py.detach(|| self.finish()).map_err(group_broken)
+    }
+
+    fn wait_on_gpu(&self, py: Python<'_>) -> PyResult<()> {
+        py.detach(|| self.link.wait_on_gpu()).map_err(group_broken)
     }
 
     /// Like `wait`, but also confirms that the results are valid.
@@ -93,15 +141,24 @@ impl Exchange {
     fn check(&self) -> PyResult<()> {
         self.link.check()
     }
+
+    fn group_number(&self) -> u64 {
+        self.slots.group_number
+    }
+
+    fn is_pipelined(&self) -> bool {
+        self.slots.is_pipelined
+    }
 }
 
 impl Exchange {
     pub(crate) fn new(link: Link, slots: Slots, first_index: usize) -> Self {
         Self {
+            stalled_before: link.gpu_stall_time(),
             link,
             slots,
             first_index,
-            waited: Arc::default(),
+            state: Arc::default(),
         }
     }
 
@@ -109,18 +166,22 @@ impl Exchange {
     pub(crate) fn finish(&self) -> Result<(), ReduceError> {
         let start = Instant::now();
         let outcome = self.link.finish();
-        *locked(&self.waited) += start.elapsed();
-        self.slots.sum.clear();
-        self.slots.max.clear();
+        self.state().waited += start.elapsed();
+        // Freeing a tensor may run Python code, so do it outside the lock.
+        let filled = std::mem::take(&mut self.state().filled);
+        for slot in filled {
+            slot.clear();
+        }
         outcome
     }
 
-    /// The time spent waiting for other workers.
+    /// The time for which the host or the GPU has waited for other workers.
     pub(crate) fn waited(&self) -> Duration {
-        *locked(&self.waited)
+        let stalled = self.link.gpu_stall_time();
+        self.state().waited + stalled.saturating_sub(self.stalled_before)
     }
-}
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }

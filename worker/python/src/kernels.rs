@@ -70,3 +70,42 @@ pub(crate) fn to_floats(sums: &mut [i32], factor: f32) {
         *sum = (*sum as f32 * factor).to_bits().cast_signed();
     }
 }
+
+/// Like [`to_floats`], but writes the results to `floats`.
+pub(crate) fn scale_integers(sums: &[i32], factor: f32, floats: &mut [f32]) {
+    for (sum, float) in sums.iter().zip(floats) {
+        *float = *sum as f32 * factor;
+    }
+}
+
+/// Divides the floats whose bit patterns are in `sums`, and writes the results to `floats`.
+pub(crate) fn divide_floats(sums: &[i32], divisor: f32, floats: &mut [f32]) {
+    for (sum, float) in sums.iter().zip(floats) {
+        *float = f32::from_bits(sum.cast_unsigned()) / divisor;
+    }
+}
+
+/// The largest absolute value, or infinity if there is a NaN.
+pub(crate) fn magnitude(values: &[f32]) -> f32 {
+    #[target_feature(enable = "avx2")]
+    fn with_avx2(values: &[f32]) -> u32 {
+        largest_bits(values)
+    }
+
+    let bits = match is_x86_feature_detected!("avx2") {
+        // SAFETY: the CPU has AVX2.
+        true => unsafe { with_avx2(values) },
+        false => largest_bits(values),
+    };
+    f32::from_bits(bits.min(f32::INFINITY.to_bits()))
+}
+
+/// Bit patterns sort like the absolute values, with NaN highest.
+#[inline(always)]
+fn largest_bits(values: &[f32]) -> u32 {
+    let mut largest = 0;
+    for value in values {
+        largest = largest.max(value.abs().to_bits());
+    }
+    largest
+}

@@ -15,6 +15,7 @@ mod engine;
 mod evaluation;
 mod exchange;
 mod failure;
+mod host_buckets;
 mod idle_buckets;
 mod inspection;
 mod interface;

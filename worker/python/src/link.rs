@@ -2,6 +2,7 @@
 //! and lets Rust wait for them afterwards.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use convoy_step::reduce::{ReduceError, ReduceTag, Reducer};
 use pyo3::exceptions::PyBaseException;
@@ -60,6 +61,16 @@ impl Link {
             outcome = outcome.and(self.reducer.wait(index));
         }
         outcome
+    }
+
+    /// See [`Reducer::wait_on_gpu`].
+    pub(crate) fn wait_on_gpu(&self) -> Result<(), ReduceError> {
+        self.reducer.wait_on_gpu()
+    }
+
+    /// See [`Reducer::gpu_stall_time`].
+    pub(crate) fn gpu_stall_time(&self) -> Duration {
+        self.reducer.gpu_stall_time()
     }
 
     /// See [`Reducer::needs_confirmation`].

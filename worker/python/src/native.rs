@@ -10,6 +10,7 @@ use pyo3::prelude::*;
 use twox_hash::XxHash3_128;
 
 use crate::exchange::Exchange;
+use crate::host_buckets;
 use crate::interface::python_names;
 use crate::kernels::{self, Rounding};
 use crate::link::{GroupBroken, Link};
@@ -19,6 +20,7 @@ use crate::tensor::TensorMemory;
 
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("GroupBroken", module.py().get_type::<GroupBroken>())?;
+    host_buckets::register(module)?;
     module.add_class::<Exchange>()?;
     module.add_class::<Link>()?;
     module.add_class::<ReaderBatch>()?;
