@@ -272,9 +272,10 @@ impl ScriptEngine {
         let Some(canary) = self.canary.filter(|_| is_due) else {
             return Ok(None);
         };
+        self.check_drift(step)?;
         if self.spec.has_ranks() {
-            // A probe would make the other members build rank 0's replica, so only check for drift.
-            return self.check_drift(step).map(|()| None);
+            // A probe would make the other members build rank 0's replica.
+            return Ok(None);
         }
         let stored = StoredProbe {
             canary: canary.to_string(),

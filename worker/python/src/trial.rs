@@ -123,7 +123,7 @@ fn try_steps(
         Some(_) => trial.compare(probe)?,
         None => trial.start_fresh_process(probe)?,
     }
-    if engine.spec.has_ranks() && engine.spec.recompute_every_steps() > 0 {
+    if engine.spec.recompute_every_steps() > 0 {
         // A script may set attributes in the first step of an epoch, so check the one after it.
         engine.check_drift(StepIndex((second.0 + 2).min(timeline.total_steps())))?;
     }

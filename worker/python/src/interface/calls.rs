@@ -182,6 +182,8 @@ methods! {
         fn blame_restore(step: u64, probes: [Snapshot; 2]);
         fn inspection(source: &BatchSource, location: (u64, u32, usize, u64)) -> Inspection;
         fn report(steps: u64);
+        fn has_new_drift() -> bool;
+        fn check_drift(source: BatchSource, step: u64, validation: Option<(&BatchSource, u64)>);
     }
 
     // Only for a script without ranks.
@@ -200,8 +202,6 @@ methods! {
         fn plan_memory(source: BatchSource) -> Option<NonZeroU32>;
         fn check_ranks(step: u64, sources: [BatchSource; 2]);
         fn compare_own_ranks();
-        fn has_new_drift() -> bool;
-        fn check_drift(source: BatchSource, step: u64, validation: Option<(&BatchSource, u64)>);
     }
 
     impl Handover as "state.handover.Handover" {
