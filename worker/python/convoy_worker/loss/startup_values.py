@@ -258,7 +258,7 @@ class StartupValues:
 
 def is_searched(value: Any) -> bool:
     """Whether to go on to the objects that `value` refers to: not inside a library's object."""
-    kind = type(value)
+    kind: type = type(value)
     if is_left_alone(value):
         return False
     return (
@@ -270,7 +270,7 @@ def is_searched(value: Any) -> bool:
 
 def is_left_alone(value: Any) -> bool:
     """Datasets have their own checks, and schedulers are saved. Convoy resets metrics itself."""
-    kind = type(value)
+    kind: type = type(value)
     if is_harmless(kind) or issubclass(kind, Dataset | DataLoader):
         return True
     if str(kind.__module__).startswith("torchmetrics."):

@@ -16,7 +16,7 @@ from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.cures import ITERATOR_CURES, UNSAVED_ENTRY_CURES
 from convoy_worker.ranks.originals import CONTAINER_TYPES, look_up
 from convoy_worker.ranks.state import RankState
-from convoy_worker.ranks.state_parts import has_own_state, is_optimizer, is_plain_object, items_of
+from convoy_worker.ranks.state_parts import has_own_state, is_plain_object, items_of
 from convoy_worker.script.fingerprints import (
     Fingerprint,
     attributes_of,
@@ -26,6 +26,7 @@ from convoy_worker.script.fingerprints import (
 )
 from convoy_worker.script.script import Script
 from convoy_worker.state.encoding import JSON_TYPES
+from convoy_worker.state.optimizer_wrappers import is_optimizer
 from convoy_worker.tensors.packing import storage_address
 
 
@@ -106,7 +107,7 @@ class UnsavedEntries:
 
 def find_unsaved(value: Any, route: Route, seen: dict[int, Any]) -> Iterator[Route]:
     """The routes to the parts of `value` that are not saved. Skips the objects in `seen`."""
-    kind = type(value)
+    kind: type = type(value)
     if kind in JSON_TYPES or isinstance(value, Tensor | nn.Module | torch.device | bytes | set):
         return
     if is_numpy_data(value) or is_optimizer(value) or id(value) in seen:
@@ -132,7 +133,8 @@ def find_unsaved(value: Any, route: Route, seen: dict[int, Any]) -> Iterator[Rou
 def unsaved_attributes(value: Any) -> list[str]:
     """Of a container, only the items are saved, and of other objects only `__dict__`."""
     if not isinstance(value, CONTAINER_TYPES):
-        return [slot.__name__ for slot in slots_of(type(value))]
+        kind: type = type(value)
+        return [slot.__name__ for slot in slots_of(kind)]
     # Some dicts offer their items as attributes too.
     keys = value if isinstance(value, dict) else ()
     return [name for name in attributes_of(value) if name not in keys]

@@ -82,7 +82,7 @@ class Fingerprint:
 
     def visit(self, value: Any) -> Iterable[Any]:
         """Records `value`, and returns the values that it refers to."""
-        kind = type(value)
+        kind: type = type(value)
         if is_immutable(kind):
             self.contents.append(value)
             return ()
@@ -111,7 +111,7 @@ class Fingerprint:
 
     def read_data(self, value: Any) -> object:
         """The state of an object that is not searched further, or None for any other object."""
-        kind = type(value)
+        kind: type = type(value)
         if issubclass(kind, Tensor):
             return version_of(value)
         if issubclass(kind, nn.Module):
@@ -135,7 +135,7 @@ class Fingerprint:
         return None
 
     def visit_iterator(self, iterator: Any) -> Iterable[Any]:
-        kind = type(iterator)
+        kind: type = type(iterator)
         if kind is types.GeneratorType:
             return self.visit_generator(iterator)
         if kind.__dictoffset__ or slots_of(kind):
@@ -165,7 +165,7 @@ class Fingerprint:
 
 def parts_of(value: Any) -> Iterable[Any]:
     """The values that a function or another object refers to."""
-    kind = type(value)
+    kind: type = type(value)
     if kind is types.CellType:
         return gc.get_referents(value)
     if kind is types.MethodType:
@@ -191,7 +191,7 @@ def parts_of(value: Any) -> Iterable[Any]:
 
 def attributes_of(value: Any) -> dict[str, Any]:
     """The attributes in `__dict__` and in slots. This runs none of the object's own code."""
-    kind = type(value)
+    kind: type = type(value)
     attributes = dict(vars(value)) if kind.__dictoffset__ else {}
     for slot in slots_of(kind):
         try:
