@@ -62,6 +62,28 @@ def test_output_of_the_wrong_size_is_reported(project):
         Group(write_calls(project, call, call)).train(1)
 
 
+def test_call_that_depends_on_a_global_is_reported_by_the_check(project):
+    # The gathered values have the shape of the lengths that precede a mismatch's descriptions.
+    code = """
+calls = 0
+def factor(state, batch, progress):
+    global calls
+    calls += dist.get_rank() == 1
+    if calls > 1:
+        dist.barrier()
+    dist.all_gather([torch.zeros(1).long() for _ in range(4)], torch.tensor([1 << 50]))
+    return 1"""
+    assert_contains(project.linear(code).error(), "the results of a step differ", "train.calls")
+
+
+def test_broadcast_of_another_type_in_setup_is_reported(project):
+    write_setup(
+        project, "dist.broadcast(torch.ones(1) if dist.get_rank() else torch.tensor([1]), 0)"
+    )
+    with pytest.raises(ScriptFailed, match="but rank 0 did not make that call"):
+        Group(project).train(1)
+
+
 def test_broadcast_that_only_rank_zero_makes_in_setup_gets_a_warning(project):
     write_setup(project, "dist.get_rank() or dist.broadcast(torch.ones(1), 0)")
     assert_contains(Group(project).train(1).warnings(), "fewer broadcasts")

@@ -4,6 +4,8 @@ PyTorch's DDP arranges its gradient buckets by what it has seen in earlier steps
 worker could compute different sums. This version averages gradients with `GradientAverage`.
 """
 
+import contextlib
+from collections.abc import Iterator, Sequence
 from typing import Any, NoReturn
 
 import torch
@@ -11,7 +13,7 @@ from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
 from convoy_worker import patches
-from convoy_worker.distributed import gradient_average, sync_batch_norm
+from convoy_worker.distributed import gradient_average, module_broadcasts, sync_batch_norm
 from convoy_worker.distributed.gradient_average import GradientAverage
 from convoy_worker.distributed.process_group import outside_graphs, refuse
 from convoy_worker.distributed.rank import Rank
@@ -67,11 +69,12 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         self.find_unused_parameters = find_unused_parameters
         self.static_graph = static_graph
         self.require_backward_grad_sync = True
-        self.average = self.new_average()
-        # All ranks must have the same weights, so these are copied even without `init_sync`.
-        self.average.broadcast_parameters()
-        if init_sync and syncs_buffers_at_start:
-            self.average.broadcast_buffers()
+        with on_default_stream(self.device):
+            self.average = self.new_average()
+            # All ranks must have the same weights, so these are copied even without `init_sync`.
+            module_broadcasts.broadcast_parameters(self.average.parameters)
+            if init_sync and syncs_buffers_at_start:
+                module_broadcasts.broadcast_buffers(self.module, self.ignored_names())
 
     @property
     def process_group(self) -> Any:  # type: ignore[override]
@@ -81,8 +84,10 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         # Don't overlap the reduction with the backward pass if ranks may use different parameters:
         # their buckets would become ready at different points between other collectives.
         overlaps = not (self.find_unused_parameters or self.static_graph)
-        ignored = getattr(self.module, "_ddp_params_and_buffers_to_ignore", ())
-        return GradientAverage(self.module, overlaps, ignored)
+        return GradientAverage(self.module, overlaps, self.ignored_names())
+
+    def ignored_names(self) -> Sequence[str]:
+        return getattr(self.module, "_ddp_params_and_buffers_to_ignore", ())
 
     def forward(self, *arguments: Any, **options: Any) -> Any:
         self.before_forward()
@@ -101,7 +106,7 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
         # The buffers come from rank 0. An evaluation or an inspection runs a single rank, so rank 0
         # may not be among those that take part, `peers.ranks`.
         if self.broadcast_buffers and self.average.syncs_buffers and 0 in lockstep.peers.ranks:
-            self.average.broadcast_buffers()
+            module_broadcasts.broadcast_buffers(self.module, self.ignored_names())
         # As in DDP, a pass under `no_grad()` or `no_sync()` averages no gradients, and the pass
         # after it broadcasts no buffers.
         averages_gradients = torch.is_grad_enabled() and self.require_backward_grad_sync
@@ -126,6 +131,20 @@ class DistributedDataParallel(nn.parallel.DistributedDataParallel):
 
     def join(self, *_arguments: Any, **_options: Any) -> NoReturn:
         refuse("join()", "remove it, since all ranks get the same number of batches")
+
+
+@contextlib.contextmanager
+def on_default_stream(device: torch.device) -> Iterator[None]:
+    """Lightning and Fabric create DDP on a stream of their own. Its copies would then race with the
+    weights' initialization, and its hooks would run on that stream.
+    """
+    if device.type == "cpu":
+        yield
+        return
+    torch.cuda.synchronize()
+    with torch.cuda.stream(torch.cuda.default_stream()):
+        yield
+    torch.cuda.synchronize()
 
 
 def warn_of_ignored_options(arguments: tuple[Any, ...], options: dict[str, Any]) -> None:

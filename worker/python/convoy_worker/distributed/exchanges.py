@@ -4,10 +4,8 @@
 One worker may run several ranks. Results don't depend on which worker runs which rank, because
 values are either gathered and then reduced in rank order, or summed as integers.
 
-Each class is a `Call`: every rank creates one, and its *answer* is what the collective returns. In
-a step, `measure` and then `perform` run once per worker, on the first of `calls`, which has one
-call for each of the worker's ranks. Outside a step, as in `setup()`, ranks run one after another,
-and `answer_outside_step` runs instead.
+Each class is a `Call`: every rank creates one, and its *answer* is what the collective returns.
+Outside a step, as in `setup()`, ranks run one after another, and `answer_outside_step` supplies it.
 
 Two kinds of ranks supply no values:
 
@@ -15,12 +13,12 @@ Two kinds of ranks supply no values:
   must not count as a second rank 0. `contributing(calls)` leaves out its call, and so is empty on a
   spare.
 - An *absent* rank is one that `peers.ranks` lacks, because an evaluation or a check runs only some
-  ranks. Each `perform` substitutes values for it from the present ranks.
+  ranks. Each call substitutes values for it from the present ranks.
 """
 
 import functools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
@@ -30,8 +28,8 @@ from convoy_worker.distributed.call import Call, contributing
 from convoy_worker.distributed.peers import MissingRank, Peers
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError
-from convoy_worker.tensors.bucket_sums import ABSENT, magnitudes_of
 from convoy_worker.tensors.gpu import digest_on
+from convoy_worker.tensors.gradients import ABSENT, magnitudes_of
 from convoy_worker.tensors.packing import flat_bytes, words_for
 
 REDUCTIONS: dict[str, Callable[[Tensor, Tensor], Tensor]] = {
@@ -49,6 +47,9 @@ REDUCTIONS: dict[str, Callable[[Tensor, Tensor], Tensor]] = {
 MAX_GATHERED_ELEMENTS = 1 << 20
 # The bits of an int64 that a sum may fill.
 SUM_BITS = 62
+# A larger result follows a header of its own. The host waits for it anyway, and a frame is sent in
+# vain whenever the shape differs from that in the previous step.
+MAX_CONFIRMED_FRAME_WORDS = 1 << 16
 
 
 class Barrier(Call):
@@ -74,8 +75,43 @@ class Gather(Call):
     def digest(self) -> str:
         return digest_on(self.tensor.device, [self.tensor])
 
+    def senders(self, peers: Peers) -> Sequence[int]:
+        return peers.ranks
+
+    def payload_words(self, peers: Peers) -> int:
+        """The bytes travel as int64 *words*, in a row for each sender. Each worker fills only the
+        rows of its own ranks, and adding the others' zeros leaves every bit as is.
+        """
+        return len(self.senders(peers)) * max(words_for(self.tensor.nbytes), 1)
+
+    def frame_words(self, peers: Peers) -> int | None:
+        words = self.payload_words(peers)
+        if self.needs_confirmation and words > MAX_CONFIRMED_FRAME_WORDS:
+            return None
+        return words
+
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Tensor:
-        stacked = self.collect(calls, list(peers.ranks), peers)
+        words = torch.zeros(self.payload_words(peers), dtype=torch.int64, device=peers.device)
+        self.pack(contributing(calls), words, peers)
+        peers.reduce(words)
+        return self.unpack(words, peers)
+
+    def pack(self, calls: list[Any], words: Tensor, peers: Peers) -> None:
+        senders = self.senders(peers)
+        rows = words.view(len(senders), -1).view(torch.uint8)
+        for call in calls:
+            if call.rank.index in senders:
+                rows[senders.index(call.rank.index), : call.tensor.nbytes] = flat_bytes(call.tensor)
+
+    def sent_tensors(self, words: Tensor, peers: Peers) -> Tensor:
+        """The tensors of the senders, stacked."""
+        own = self.tensor
+        count = len(self.senders(peers))
+        values = words.view(count, -1).view(own.dtype)[:, : own.numel()]
+        return values.reshape(count, *own.shape).to(own.device)
+
+    def unpack(self, words: Tensor, peers: Peers) -> Tensor:
+        stacked = self.sent_tensors(words, peers)
         if len(stacked) == Rank.world.size:
             return stacked
         # Each absent rank gets the tensor of the last present one.
@@ -84,21 +120,6 @@ class Gather(Call):
             row = peers.ranks.index(rank) if rank in peers.ranks else -1
             rows.append(stacked[row])
         return torch.stack(rows)
-
-    def collect(self, calls: list[Any], senders: list[int], peers: Peers) -> Tensor:
-        """Gathers by all-reducing a zeroed buffer in which each sender fills only its own row."""
-        own = self.tensor
-        # The bytes travel as int64 *words*, so adding the other rows' zeros leaves every bit as is.
-        row_words = max(words_for(own.nbytes), 1)
-        words = torch.zeros(len(senders), row_words, dtype=torch.int64, device=peers.device)
-        # A view of `words` without the padding, so writing to it fills `words`.
-        rows = words.view(torch.uint8)[:, : own.nbytes]
-        for call in contributing(calls):
-            if call.rank.index in senders:
-                rows[senders.index(call.rank.index)] = flat_bytes(call.tensor)
-        peers.reduce(words.view(-1))
-        values = words.view(own.dtype)[:, : own.numel()]
-        return values.reshape(len(senders), *own.shape).to(own.device)
 
 
 class Broadcast(Gather):
@@ -132,10 +153,8 @@ class Broadcast(Gather):
         # A rank 0 that is built again finds the recording already there, and replays it too.
         if rank.index == 0 and rank.received_broadcasts == len(rank.broadcasts):
             rank.broadcasts.append(self.tensor.to("cpu", copy=True))
-        if (
-            rank.received_broadcasts == len(rank.broadcasts)
-            or rank.broadcasts[rank.received_broadcasts].shape != self.tensor.shape
-        ):
+        is_recorded = rank.received_broadcasts < len(rank.broadcasts)
+        if not is_recorded or not self.fits(rank.broadcasts[rank.received_broadcasts]):
             raise ScriptError(
                 f"{self.line}: rank {rank.index} calls {self.signature}, but rank 0 did not make "
                 "that call",
@@ -145,9 +164,18 @@ class Broadcast(Gather):
         rank.received_broadcasts += 1
         return rank.broadcasts[rank.received_broadcasts - 1].to(self.tensor.device)
 
+    def fits(self, sent: Tensor) -> bool:
+        return sent.shape == self.tensor.shape and sent.dtype == self.tensor.dtype
+
+    def senders(self, peers: Peers) -> Sequence[int]:
+        return [self.source]
+
+    def unpack(self, words: Tensor, peers: Peers) -> Tensor:
+        return self.sent_tensors(words, peers)[0]
+
     def perform(self, calls: list[Any], magnitudes: list[float], peers: Peers) -> Tensor:
         if self.source in peers.ranks:
-            return self.collect(calls, [self.source], peers)[0]
+            return super().perform(calls, magnitudes, peers)
         if self.source == 0:
             # Rank 0 is absent only in evaluations and inspections, so using the local value is
             # safe. The checks that need bit-identical results always include rank 0.
@@ -170,17 +198,23 @@ class AllReduce(Gather):
             )
         self.operation = operation
 
-    def measure(self, calls: list[Any]) -> list[float]:
-        """Returns the largest absolute value on this worker if the sum should use fixed point;
-        otherwise []. `perform` receives the maximum over all workers as `magnitudes`.
-        """
+    def uses_fixed_point(self) -> bool:
         size = Rank.world.size
         is_float_sum = (
             self.operation in ("SUM", "AVG")
             and self.tensor.is_floating_point()
             and self.tensor.dtype != torch.float64
         )
-        if not is_float_sum or size <= 2 or size * self.tensor.numel() <= MAX_GATHERED_ELEMENTS:
+        return is_float_sum and size > 2 and size * self.tensor.numel() > MAX_GATHERED_ELEMENTS
+
+    def frame_words(self, peers: Peers) -> int | None:
+        return None if self.uses_fixed_point() else super().frame_words(peers)
+
+    def measure(self, calls: list[Any]) -> list[float]:
+        """Returns the largest absolute value on this worker if the sum should use fixed point;
+        otherwise []. `perform` receives the maximum over all workers as `magnitudes`.
+        """
+        if not self.uses_fixed_point():
             return []
         # A spare has no tensor to measure. `ABSENT` is -1, so it doesn't affect the maximum. It
         # means "no tensor", and is unrelated to absent ranks.
@@ -190,11 +224,14 @@ class AllReduce(Gather):
         # Integers can't hold infinity or NaN, so such tensors are gathered too, like those that
         # `measure` has ruled out, and reduced in rank order.
         if magnitudes and math.isfinite(magnitudes[0]):
-            total = self.sum_in_fixed_point(calls, magnitudes[0], peers)
-        else:
-            total = functools.reduce(
-                REDUCTIONS[self.operation], super().perform(calls, magnitudes, peers)
-            )
+            return self.result_from(self.sum_in_fixed_point(calls, magnitudes[0], peers))
+        return super().perform(calls, magnitudes, peers)
+
+    def unpack(self, words: Tensor, peers: Peers) -> Tensor:
+        stacked = super().unpack(words, peers)
+        return self.result_from(functools.reduce(REDUCTIONS[self.operation], stacked))
+
+    def result_from(self, total: Tensor) -> Tensor:
         if self.operation != "AVG":
             return total
         rounding_mode = None if total.is_floating_point() else "trunc"

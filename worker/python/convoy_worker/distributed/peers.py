@@ -11,15 +11,15 @@ that list, and make up for the absent ranks themselves.
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Literal
+from typing import ClassVar
 
 import convoy_native
 import torch
 from torch import Tensor
 
+from convoy_worker.distributed.plan import Operation, Plan
 from convoy_worker.process.errors import Code, ScriptError
-
-Operation = Literal["sum", "max"]
+from convoy_worker.tensors.packing import pack_text, unpack_text
 
 
 class MissingRank(BaseException):
@@ -38,12 +38,25 @@ class Peers:
         # The indexes of the present ranks, on this worker or on others.
         self.ranks = ranks
         self.device = device
+        # False if a worker of an older release takes part, which waits for each header.
+        self.is_pipelined = True
+        self.plan = Plan()
+
+    @property
+    def runs_ahead(self) -> bool:
+        """Whether the host can queue work that needs an all-reduce without waiting for that."""
+        return self.device.type != "cpu"
 
     def submit(self, buffer: Tensor, operation: Operation) -> None:
         """Starts an all-reduce of a vector of float32, int32 or int64."""
 
     def wait(self) -> None:
         """Waits for all submitted all-reduces."""
+
+    def wait_on_gpu(self) -> None:
+        """Makes the GPU's later work wait for the submitted all-reduces of its buffers. The host
+        goes on. Does nothing on a CPU.
+        """
 
     def confirm(self) -> None:
         """Like `wait`, but also verifies that the results are valid. After an abort, NCCL may
@@ -82,22 +95,42 @@ class Peers:
         self.reduce(words)
         return gathered
 
+    def gather_texts(self, texts: dict[int, str]) -> dict[int, str]:
+        """Takes a text from each of this worker's ranks, and returns those of all present ranks."""
+        gathered = self.gather_words({rank: [pack_text(text)] for rank, text in texts.items()}, 1)
+        return {rank: unpack_text(words) for rank, (words,) in gathered.items()}
+
 
 class GroupPeers(Peers):
     """All ranks are present, and the Rust side (`exchange`) runs the all-reduces."""
 
+    # An instance serves one step, and passes its plan on to the next.
+    latest_plan: ClassVar[Plan] = Plan()
+
     def __init__(self, exchange: convoy_native.Exchange, size: int, device: torch.device) -> None:
         super().__init__(range(size), device)
         self.exchange = exchange
+        self.is_pipelined = exchange.is_pipelined()
+        group_number = exchange.group_number()
+        if GroupPeers.latest_plan.group_number != group_number:
+            GroupPeers.latest_plan = Plan(group_number)
+        self.plan = GroupPeers.latest_plan
 
     def submit(self, buffer: Tensor, operation: Operation) -> None:
-        if not buffer.is_cpu and torch.cuda.current_stream() != torch.cuda.default_stream():
+        if not buffer.is_cpu and is_on_other_stream():
             # NCCL waits only for the default stream.
             torch.cuda.default_stream().wait_stream(torch.cuda.current_stream())
         self.exchange.submit(buffer, operation == "max")
 
     def wait(self) -> None:
         self.exchange.wait()
+
+    def wait_on_gpu(self) -> None:
+        if self.device.type == "cpu":
+            return
+        self.exchange.wait_on_gpu()
+        if is_on_other_stream():
+            torch.cuda.current_stream().wait_stream(torch.cuda.default_stream())
 
     def confirm(self) -> None:
         self.exchange.confirm()
@@ -127,11 +160,24 @@ class ReplayingPeers(Peers):
         self.results = deque(recording.results)
 
     def submit(self, buffer: Tensor, operation: Operation) -> None:
-        if not self.results or self.results[0].shape != buffer.shape:
-            raise ScriptError(
-                "a rank makes different collective calls depending on whether it shares a worker "
-                "with another rank",
-                hint="check for globals that a step modifies",
-                code=Code.RANKS_DISAGREE,
-            )
-        buffer.copy_(self.results.popleft())
+        result = self.results.popleft() if self.results else None
+        if result is None or (result.shape, result.dtype) != (buffer.shape, buffer.dtype):
+            raise calls_differ_from_recording()
+        buffer.copy_(result)
+
+    def gather_texts(self, texts: dict[int, str]) -> dict[int, str]:
+        """Ranks exchange texts only after a disagreement, which the recording does not have."""
+        raise calls_differ_from_recording()
+
+
+def calls_differ_from_recording() -> ScriptError:
+    return ScriptError(
+        "a rank makes different collective calls depending on whether it shares a worker with "
+        "another rank",
+        hint="check for globals that a step modifies",
+        code=Code.RANKS_DISAGREE,
+    )
+
+
+def is_on_other_stream() -> bool:
+    return torch.cuda.current_stream() != torch.cuda.default_stream()

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 import torch
 from torch import Tensor
 
+from convoy_worker.distributed.buckets import Bucket
 from convoy_worker.distributed.rank_globals import RankGlobals
 from convoy_worker.process.errors import Code
 from convoy_worker.process.warning_log import Warn
-from convoy_worker.tensors.bucket_sums import BucketSums
 
 if TYPE_CHECKING:
     from convoy_worker.distributed.gradient_average import GradientAverage
@@ -35,9 +35,8 @@ class World:
     is_bitwise: bool
     script: Path
     warn: Warn
-    # The gradient buffers: one for each `GradientAverage` that a rank creates, in order of
-    # creation.
-    sums: list[BucketSums] = field(default_factory=list)
+    # The buckets of each `GradientAverage` that a rank creates, in order of creation.
+    buckets: list[list[Bucket]] = field(default_factory=list)
     globals: RankGlobals = field(default_factory=RankGlobals)
     # These switch the global variables of libraries. Each is called with the rank that is about to
     # become current.

@@ -141,12 +141,7 @@ def plan_memory(local: LocalRank, activations: Activations, frozen: Tensors) -> 
 
 def gradient_sum_bytes() -> int:
     """The size of the buffers in which the ranks' gradients are added up."""
-    sum_bytes = 0
-    for buffers in Rank.world.sums:
-        # In "bitwise" mode, a GPU keeps a float copy beside the integer sums.
-        copies = 2 if buffers.on_gpu and buffers.is_bitwise else 1
-        sum_bytes += buffers.sums.nbytes * copies
-    return sum_bytes
+    return sum(bucket.allocated_bytes() for buckets in Rank.world.buckets for bucket in buckets)
 
 
 def total_bytes(tensors: Iterable[Tensor]) -> int:

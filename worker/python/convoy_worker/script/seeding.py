@@ -113,6 +113,11 @@ class Seeder:
             restore()
 
 
+def reset_cudnn_dropout() -> None:
+    """Makes cuDNN seed the dropout of recurrent layers again, as after any `set_state`."""
+    save_generator(torch.cuda.default_generators[0])()
+
+
 def state_of(generator: Any) -> bytes:
     if isinstance(generator, torch.Generator):
         return bytes(generator.get_state().tolist())

@@ -35,6 +35,14 @@ class Exchange:
 
     def __init__(self, connection):
         self.connection = connection
+        # The test's process sets this before each step.
+        self.number = 0
+
+    def group_number(self):
+        return self.number
+
+    def is_pipelined(self):
+        return True
 
     def submit(self, tensor, is_max):
         self.connection.send(Reduction(tensor.numpy(), is_max))
@@ -46,7 +54,7 @@ class Exchange:
     def wait(self):
         pass
 
-    confirm = check = wait
+    confirm = check = wait_on_gpu = wait
 
 
 class Worker:
@@ -71,7 +79,8 @@ class Worker:
         indexes = list(range(position, position + self.shard_size))
         return self.replica.request_batch(True, epoch, indexes)
 
-    def train(self, step, shards):
+    def train(self, step, shards, group_number):
+        self.exchange.number = group_number
         self.replica.own_ranks(shards)
         batches = [(shard, self.batch(step, shard), self.shard_size) for shard in shards]
         try:
@@ -135,6 +144,8 @@ class Group:
         self.spec = project.spec
         self.workers = [WorkerProcess(self.spec) for _ in range(workers)]
         self.steps = 0
+        # Counts the changes of the workers.
+        self.number = 0
         # The number of all-reduces in the latest complete step.
         self.reductions = 0
 
@@ -147,13 +158,16 @@ class Group:
         """Trains one step, unless the last worker is killed at the all-reduce with this index."""
         shards = numpy.array_split(range(self.spec["training"]["data_shards"]), len(self.workers))
         for worker, own in zip(self.workers, shards, strict=True):
-            worker.connection.send(("train", (self.steps, own.tolist())))
+            worker.connection.send(("train", (self.steps, own.tolist(), self.number)))
         count = 0
         while all(messages := [worker.receive() for worker in self.workers]):
             if count == kill_at:
                 self.workers.pop().kill()
+                self.number += 1
                 self.answer(None)
             else:
+                layouts = {(values.shape, values.dtype, is_max) for values, is_max in messages}
+                assert len(layouts) == 1, f"the workers make different all-reduces: {layouts}"
                 operation = numpy.maximum if messages[0].is_max else numpy.add
                 self.answer(functools.reduce(operation, [message.values for message in messages]))
             count += 1
@@ -171,6 +185,7 @@ class Group:
         worker = WorkerProcess(self.spec)
         worker.call("load", self.workers[0].call("save"))
         self.workers.append(worker)
+        self.number += 1
 
     def digest(self):
         """The digest of the whole state, which all workers must agree on."""

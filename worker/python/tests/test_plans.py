@@ -1,0 +1,156 @@
+"""Steps that follow the previous step's plan give the same bits as those that wait for each header,
+and still find ranks that disagree.
+
+The code for GPUs runs here on CPU tensors. `Group` fails if its workers ever make different
+all-reduces, which would hang real ones.
+"""
+
+from pathlib import Path
+
+import pytest
+import torch
+from convoy_worker.distributed import buckets
+from convoy_worker.distributed.peers import Peers
+from support.groups import Exchange, Group, ScriptFailed
+
+SCRIPT = """
+import torch
+import torch.distributed as dist
+from torch import nn
+
+def dataset():
+    points = torch.randn(512, 3, 4, 4, generator=torch.Generator().manual_seed(1))
+    return torch.utils.data.TensorDataset(points)
+
+class Network(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.frozen = nn.Conv2d(3, 3, 1).requires_grad_(False)
+        self.layers = nn.Sequential(
+            nn.Conv2d(3, 5, 3), nn.SyncBatchNorm(5), nn.Flatten(), nn.Linear(20, 600),
+            nn.Linear(600, 600),
+        )
+        self.rare = nn.Parameter(torch.ones(3, dtype=torch.bfloat16))
+        self.unused = nn.Parameter(torch.ones(3))
+
+    def forward(self, points):
+        loss = self.layers(self.frozen(points)).square().mean()
+        return loss * self.rare.sum() if dist.get_rank() == 1 else loss
+
+def setup():
+    network = Network().to(memory_format=torch.channels_last)
+    model = nn.parallel.DistributedDataParallel(network, find_unused_parameters=True)
+    return {'model': model, 'optimizer': torch.optim.AdamW(model.parameters(), 1e-3)}
+
+def before(step, rank):
+    pass
+
+def after(step, rank):
+    pass
+
+def step(state, batch, progress):
+    before(progress.step, dist.get_rank())
+    state['optimizer'].zero_grad()
+    loss = state['model'](batch[0])
+    loss.backward()
+    assert state['model'].module.unused.grad is None
+    assert state['model'].module.rare.grad.all()
+    state['optimizer'].step()
+    after(progress.step, dist.get_rank())
+    return loss
+"""
+
+
+@pytest.fixture(params=["cpu", "gpu"])
+def device_code(request, monkeypatch):
+    if request.param == "gpu":
+        monkeypatch.setattr(buckets, "bucket_class", lambda device: buckets.GpuBucket)
+        monkeypatch.setattr(Peers, "runs_ahead", True)
+
+
+def write(project, code=""):
+    Path("train.py").write_text(SCRIPT + code)
+    return project.set(python={"form": "step"})
+
+
+def test_plan_saves_all_reduces_and_changes_no_bit(project, device_code, monkeypatch):
+    planned = Group(write(project), workers=2).train(3)
+    monkeypatch.setattr(Exchange, "is_pipelined", lambda _: False)
+    waiting = Group(project, workers=2).train(3)
+    assert planned.digest() == waiting.digest() == Group(project).train(3).digest()
+    assert planned.reductions < waiting.reductions
+
+
+def test_sync_batch_norm_takes_one_all_reduce_for_each_pass(project, device_code):
+    with_sync = Group(write(project)).train(2).reductions
+    without = Group(write(project, "nn.SyncBatchNorm = nn.BatchNorm2d")).train(2).reductions
+    assert with_sync == without + 2
+
+
+def test_all_ranks_may_leave_the_plan_together(project, device_code):
+    code = """
+def before(step, rank):
+    for size in range(step % 3):
+        total = torch.ones(size + step)
+        dist.all_reduce(total)
+        assert total.eq(dist.get_world_size()).all()"""
+    write(project, code)
+    assert Group(project, workers=2).train(5).digest() == Group(project).train(5).digest()
+
+
+@pytest.mark.parametrize(
+    ("code", "other_call"),
+    [
+        ("def before(step, rank):\n    if step == 2 and rank > 1: dist.barrier()", "buffers"),
+        (
+            "def after(step, rank):\n    if step == 2 and rank > 1: dist.barrier()",
+            "end of the step",
+        ),
+        ("def after(step, rank):\n    if step < 2 or rank > 1: dist.barrier()", "end of the step"),
+        (
+            "plain = torch.Tensor.backward\n"
+            "def before(step, rank):\n"
+            "    skips = step == 2 and rank > 1\n"
+            "    torch.Tensor.backward = (lambda _: dist.barrier()) if skips else plain",
+            "backward pass",
+        ),
+    ],
+    ids=["first call", "added call", "omitted call", "no backward pass"],
+)
+def test_worker_that_leaves_the_plan_alone_is_reported(project, device_code, code, other_call):
+    group = Group(write(project, code), workers=2).train(2)
+    with pytest.raises(ScriptFailed, match="the ranks disagree") as raised:
+        group.step()
+    assert "barrier" in str(raised.value)
+    assert other_call in str(raised.value)
+
+
+def test_frozen_weights_get_no_sums():
+    parameters = [torch.empty(1000, requires_grad=False), torch.empty(16, requires_grad=True)]
+    summation = buckets.Summation(torch.device("cpu"), is_bitwise=True, world_size=2)
+    trained, frozen = buckets.plan_buckets(parameters, [0, 1], summation)
+    trained.add([[torch.ones(16)]], [1.0], ranks=1)
+    assert (trained.allocated_bytes(), frozen.allocated_bytes()) == (64, 0)
+
+
+@pytest.mark.parametrize("is_bitwise", [True, False])
+def test_buckets_of_cpus_and_gpus_give_the_same_means(is_bitwise):
+    torch.manual_seed(0)
+    factors = [0.0, 1e-42, 1e-30, 1.0, 3e37, torch.inf]
+    parameters = [torch.zeros(40 + index, requires_grad=True) for index in range(len(factors))]
+    ranks = [
+        [torch.rand_like(value) * factor for value, factor in zip(parameters, factors, strict=True)]
+        for _ in range(2)
+    ]
+    summation = buckets.Summation(torch.device("cpu"), is_bitwise, world_size=2)
+    (host,) = buckets.plan_buckets(parameters, [0] * len(factors), summation)
+    host.add(ranks, host.measure(ranks), ranks=2)
+    host.assign(parameters)
+    expected = [parameter.grad.clone() for parameter in parameters]
+    gpu = buckets.GpuBucket(host.members, host.length, summation)
+    gpu.add(ranks, gpu.measure(ranks))
+    gpu.divide(ranks=2)
+    gpu.assign(parameters)
+    for parameter, mean in zip(parameters[:-1], expected, strict=False):
+        assert torch.equal(parameter.grad, mean)
+    assert not parameters[-1].grad.isfinite().any() and not expected[-1].isfinite().any()
