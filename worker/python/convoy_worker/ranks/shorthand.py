@@ -10,6 +10,7 @@ from typing import Any
 import torch
 
 from convoy_worker.distributed.gradient_average import GradientAverage, finish_averages
+from convoy_worker.distributed.module_broadcasts import broadcast_buffers
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.ranks.state import RankState
@@ -79,7 +80,7 @@ class Shorthand:
         # Let the schedulers catch up. They may be behind because epochs end outside a step, and
         # because a non-finite step is undone.
         advance_schedulers(optimization, state, progress.step, progress)
-        average.broadcast_buffers()
+        broadcast_buffers(uncompiled(state["model"]), ignored=())
         with replica.autocast():
             returned, values = split_result(
                 replica.script.call("loss", state["model"], batch, progress)
