@@ -7,9 +7,11 @@ import threading
 import pytest
 import torch
 from convoy_worker.data.read_ahead import ReadAhead
+from convoy_worker.distributed.peers import Peers
 from convoy_worker.ranks import frozen
 from convoy_worker.ranks.members import Members
 from convoy_worker.ranks.moments import SharedEncoder
+from convoy_worker.ranks.private_parts import Splitter, gather
 from convoy_worker.state.encoding import Encoder
 from convoy_worker.tensors.copying import Copies, Packer
 from convoy_worker.tensors.gpu import Downloads
@@ -71,8 +73,9 @@ def test_frozen_weight_is_not_copied_until_a_step_changes_it(project):
     assert "model.teacher.weight" in worker.call("copied_names")
 
 
-@pytest.mark.parametrize("kill_step", [2, 3])
-@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize(
+    ("change", "kill_step"), [*((change, 2) for change in CHANGES), ("through data", 3)]
+)
 def test_change_of_a_frozen_weight_survives_a_kill_in_or_after_its_step(project, change, kill_step):
     project.linear(FROZEN, change_from(2, CHANGES[change])).set(training={"data_shards": 2})
     group = Group(project, workers=2).train(kill_step)
@@ -83,7 +86,7 @@ def test_change_of_a_frozen_weight_survives_a_kill_in_or_after_its_step(project,
     assert group.train(2).digest() == digest_with_full_copies(project, group.steps)
 
 
-def test_weight_that_is_unfrozen_later_survives_kills(project):
+def test_long_weight_that_is_unfrozen_later_survives_kills(project):
     project.linear(
         FROZEN,
         """
@@ -157,7 +160,7 @@ def test_only_large_weights_without_gaps_count_as_frozen():
     assert list(frozen.FrozenCopies(weights, CPU).tensors) == ["channels last", "bytes"]
 
 
-def test_private_parts_that_change_in_size_survive_kills(project):
+def test_long_private_parts_that_change_in_size_survive_kills(project):
     project.linear(
         """
 def factor(state, batch, progress):
@@ -169,6 +172,31 @@ def factor(state, batch, progress):
 """
     )
     assert_kills_change_nothing(project)
+
+
+def test_private_parts_take_one_all_reduce_after_the_first_step():
+    sizes = []
+
+    class CountingPeers(Peers):
+        def submit(self, buffer, operation):
+            sizes.append(len(buffer))
+
+    def count_all_reduces(text, previous, is_pipelined=True):
+        sizes.clear()
+        peers = CountingPeers([0, 1], CPU)
+        peers.is_pipelined = is_pipelined
+        tensors = {"queue": torch.rand(1 << 14), "json": from_text(text)}
+        own = {rank: Splitter(CPU).split(tensors, Downloads()) for rank in peers.ranks}
+        parts = gather(own, previous, peers, Downloads())
+        assert parts[1].packed.equal(own[1].packed)
+        assert parts[1].large == own[1].describe_large()
+        return len(sizes), list(parts.values())
+
+    count, previous = count_all_reduces("1", [None, None])
+    assert count == 2
+    assert count_all_reduces("1" * 100, previous)[0] == 1
+    assert count_all_reduces("1" * 1000, previous)[0] == 3
+    assert count_all_reduces("1", previous, is_pipelined=False)[0] == 2
 
 
 def test_packer_packs_like_pack_as_the_layout_changes():

@@ -14,6 +14,7 @@ import torch
 from torch import Tensor
 
 from convoy_worker.distributed.peers import Peers
+from convoy_worker.distributed.plan import Operation
 from convoy_worker.tensors.copying import Packer, without
 from convoy_worker.tensors.gpu import Downloads, Hasher, finish_digest, hash_length
 from convoy_worker.tensors.packing import (
@@ -27,6 +28,9 @@ from convoy_worker.tensors.packing import (
 
 # A tensor of at least this size is large.
 LARGE_BYTES = 1 << 16
+# How much a rank's packed tensors may grow in one step without further all-reduces. Their JSON
+# varies in length with the numbers in it.
+GROWTH_WORDS = 64
 
 # The [key, dtype, shape] of each large tensor, by name. A key ends with the size in bytes.
 Descriptions = dict[str, list[Any]]
@@ -58,6 +62,20 @@ class OwnPart(NamedTuple):
             for key, (name, tensor) in zip(keys, self.large.items(), strict=True)
         }
 
+    def is_like(self, previous: PrivatePart) -> bool:
+        """Whether `gather_alike` can send this part."""
+        if len(self.packed) > len(previous.packed) + GROWTH_WORDS:
+            return False
+        own = [
+            (name, DTYPE_NAMES[tensor.dtype], list(tensor.shape), tensor.device)
+            for name, tensor in self.large.items()
+        ]
+        expected = [
+            (name, dtype, shape, self.packed.device)
+            for name, (_, dtype, shape) in previous.large.items()
+        ]
+        return own == expected
+
 
 class Splitter:
     """Turns a rank's private tensors into an `OwnPart`, without waiting for the GPU."""
@@ -87,8 +105,54 @@ def gather(
     """Returns the parts of all present ranks, and waits for `downloads`. `previous` has the part of
     each of the job's ranks after the previous step.
     """
+    known = {rank: part for rank, part in enumerate(previous) if part}
+    # Before the first step, each worker has only the part of its own rank 0, whose size may differ
+    # from that on other workers. With a single rank, that case can't be recognised.
+    is_known_to_all = len(known) == len(previous) > 1
+    if peers.is_pipelined and is_known_to_all:
+        parts = gather_alike(own, {rank: known[rank] for rank in peers.ranks}, peers, downloads)
+        if parts:
+            return parts
     downloads.wait()
     return gather_any(own, peers)
+
+
+def gather_alike(
+    own: dict[int, OwnPart], previous: dict[int, PrivatePart], peers: Peers, downloads: Downloads
+) -> dict[int, PrivatePart] | None:
+    """Needs one all-reduce and one wait, because it takes all sizes from `previous`. Returns None
+    on all workers if any part is not like its previous one.
+    """
+    device = peers.device
+    sizes = {
+        rank: [(device, size_of(key)) for key, _, _ in part.large.values()]
+        for rank, part in previous.items()
+    }
+    # A rank's header has the length of its packed tensors, followed by its hashes.
+    header_lengths = [1 + sum(hash_length(*size) for size in sizes[rank]) for rank in previous]
+    capacities = [len(part.packed) + GROWTH_WORDS for part in previous.values()]
+    words = torch.zeros(sum(header_lengths) + sum(capacities), dtype=torch.int64, device=device)
+    all_headers, *pieces = words.split([sum(header_lengths), *capacities])
+    headers = dict(zip(previous, all_headers.split(header_lengths), strict=True))
+    bodies = dict(zip(previous, pieces, strict=True))
+    # Each rank fills only its own header and body. One that doesn't fit leaves a length of 0.
+    for rank, part in own.items():
+        if part.is_like(previous[rank]):
+            headers[rank][:1].fill_(len(part.packed))
+            headers[rank][1:].copy_(part.hashes)
+            bodies[rank][: len(part.packed)].copy_(part.packed)
+    all_reduce(words, "sum", peers)
+    downloaded = downloads.add(all_headers)
+    downloads.wait()
+    parts = {}
+    for rank, header in zip(previous, downloaded.split(header_lengths), strict=True):
+        length = int(header[0])
+        if length <= 0:
+            return None
+        entries = zip(keys_of(header[1:], sizes[rank]), previous[rank].large.items(), strict=True)
+        large = {name: [key, dtype, shape] for key, (name, (_, dtype, shape)) in entries}
+        parts[rank] = PrivatePart(bodies[rank][:length], large)
+    return parts
 
 
 def gather_any(own: dict[int, OwnPart], peers: Peers) -> dict[int, PrivatePart]:
@@ -154,7 +218,7 @@ def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: P
     Each key has exactly one providing worker; this one provides those in `provided`.
     """
     is_lacked = torch.tensor([key not in own for key in keys], dtype=torch.int32, device="cpu")
-    peers.reduce(is_lacked, "max")
+    all_reduce(is_lacked, "max", peers)
     sizes = {
         key: size_of(key)
         for key, is_lacked_anywhere in zip(keys, is_lacked.tolist(), strict=True)
@@ -168,9 +232,24 @@ def exchange_missing(keys: list[str], own: Tensors, provided: set[str], peers: P
         key: part.view(torch.uint8)[: sizes[key]]
         for key, part in zip(sizes, words.split(lengths), strict=True)
     }
-    for key in provided.intersection(parts):
+    # After an abort, the keys may be wrong, and so missing from `own`.
+    for key in provided.intersection(parts, own):
         parts[key].copy_(own[key])
     # Only the provider fills a part and the others leave zeros, so the sum is the provider's bytes.
-    peers.reduce(words)
+    all_reduce(words, "sum", peers)
     # Copy each part, because a view would keep the whole buffer alive.
     return {key: part.clone() for key, part in parts.items() if key not in own}
+
+
+def all_reduce(buffer: Tensor, operation: Operation, peers: Peers) -> None:
+    """Waits as little as possible. After an abort the result may be wrong, but then the step's last
+    all-reduce fails, and the step is not committed.
+    """
+    if not peers.is_pipelined:
+        peers.reduce(buffer, operation)
+        return
+    peers.submit(buffer, operation)
+    if peers.runs_ahead and not buffer.is_cpu:
+        peers.wait_on_gpu()
+    else:
+        peers.wait()
