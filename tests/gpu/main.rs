@@ -19,6 +19,7 @@ mod pixels;
 mod python;
 mod pytorch;
 mod rank_counts;
+mod rank_faults;
 mod rank_steps;
 mod replay;
 mod sandbox;

@@ -49,6 +49,32 @@ fn long_gradients_of_a_layer_on_a_second_stream_are_summed_on_the_default_stream
     train(SECOND_STREAM, 1);
 }
 
+#[test]
+#[ignore = "starts PyTorch twice"]
+fn long_fused_sync_batch_norm_equals_batch_norm_of_the_whole_batch() {
+    train(include_str!("sync_batch_norm.py"), 2);
+}
+
+/// cuDNN seeds the dropout of an LSTM again after `set_state`, which a change of ranks calls.
+const GENERATOR_RESETS: &str = "
+import os
+def count_reset(state, plain=torch.cuda.default_generators[0].set_state):
+    os.environ['WAS_RESET'] = '1'
+    plain(state)
+torch.cuda.default_generators[0].set_state = count_reset
+def factor(state, batch, progress):
+    os.environ['WAS_RESET'] = ''
+    dist.barrier()
+    assert os.environ['WAS_RESET'] or progress.step < 3
+    return 1.0
+";
+
+#[test]
+#[ignore = "starts PyTorch twice"]
+fn long_collective_resets_the_generator_of_a_rank_that_has_its_own_worker() {
+    train(GENERATOR_RESETS, 2);
+}
+
 /// Averages of 64 KB each, which change in every step.
 const LARGE_AVERAGES: &str = "
 plain_setup = setup

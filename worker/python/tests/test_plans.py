@@ -98,22 +98,26 @@ def before(step, rank):
     assert Group(project, workers=2).train(5).digest() == Group(project).train(5).digest()
 
 
+EARLY_BARRIER = """
+def before(step, rank):
+    if step == 2 and rank > 1:
+        dist.barrier()"""
+ADDED_BARRIER = EARLY_BARRIER.replace("before", "after")
+OMITTED_BARRIER = ADDED_BARRIER.replace("step == 2 and", "step < 2 or")
+BARRIER_FOR_BACKWARD = """
+plain = torch.Tensor.backward
+def before(step, rank):
+    skips = step == 2 and rank > 1
+    torch.Tensor.backward = (lambda _: dist.barrier()) if skips else plain"""
+
+
 @pytest.mark.parametrize(
     ("code", "other_call"),
     [
-        ("def before(step, rank):\n    if step == 2 and rank > 1: dist.barrier()", "buffers"),
-        (
-            "def after(step, rank):\n    if step == 2 and rank > 1: dist.barrier()",
-            "end of the step",
-        ),
-        ("def after(step, rank):\n    if step < 2 or rank > 1: dist.barrier()", "end of the step"),
-        (
-            "plain = torch.Tensor.backward\n"
-            "def before(step, rank):\n"
-            "    skips = step == 2 and rank > 1\n"
-            "    torch.Tensor.backward = (lambda _: dist.barrier()) if skips else plain",
-            "backward pass",
-        ),
+        (EARLY_BARRIER, "buffers"),
+        (ADDED_BARRIER, "end of the step"),
+        (OMITTED_BARRIER, "end of the step"),
+        (BARRIER_FOR_BACKWARD, "backward pass"),
     ],
     ids=["first call", "added call", "omitted call", "no backward pass"],
 )

@@ -114,7 +114,8 @@ impl Area {
                  options pixels replay stages startup step submit training varying"
             }
             Self::GpuScripts => {
-                "counts python pytorch rank_counts rank_steps sandbox script_operators script_steps"
+                "counts python pytorch rank_counts rank_faults rank_steps sandbox \
+                 script_operators script_steps"
             }
         };
         modules.split_whitespace()

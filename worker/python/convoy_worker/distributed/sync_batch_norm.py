@@ -202,7 +202,7 @@ class FusedNormalize(torch.autograd.Function):
             means = gathered.sum(0).div_(count)
             if features.numel():
                 one = count.new_ones(1, dtype=torch.int32)
-                for_features = torch.batch_norm_backward_elemt(*operands, *means, one)
+                for_features = torch.batch_norm_backward_elemt(*operands, means[0], means[1], one)
             else:
                 for_features = torch.empty_like(features)
         return (
