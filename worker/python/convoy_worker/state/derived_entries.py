@@ -35,7 +35,7 @@ def load_accepted_entries(model: nn.Module, entries: dict[str, Any]) -> list[str
 
     # Unlike `strict=False`, a hook still reports missing keys, and needs nothing from a model that
     # overrides `load_state_dict`.
-    with model.register_load_state_dict_post_hook(take_rejected):  # type: ignore[no-untyped-call]
+    with model.register_load_state_dict_post_hook(take_rejected):
         model.load_state_dict(entries)
     return rejected
 
