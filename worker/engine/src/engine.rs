@@ -67,7 +67,11 @@ pub trait Engine {
 
     /// Returns the buffers that each step will all-reduce in the group about to be joined. A
     /// [`Reducer`] refers to them by index.
-    fn prepare_reductions(&mut self, has_spares: bool) -> Vec<SharedReduction>;
+    fn prepare_reductions(
+        &mut self,
+        has_spares: bool,
+        version: GroupVersion,
+    ) -> Result<Vec<SharedReduction>, EngineError>;
 
     /// Joins a group.
     fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion);

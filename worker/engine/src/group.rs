@@ -91,6 +91,8 @@ impl GroupVersion {
     /// Scripts with ranks keep many all-reduces in flight, and send a header together with its
     /// payload.
     pub const PIPELINED_RANKS: Self = Self(8);
+    /// Scripts without ranks give frozen parameters buckets of their own, and don't reduce them.
+    pub const FROZEN_BUCKETS: Self = Self(8);
     pub const NEWEST: Self = Self::PIPELINED_RANKS;
 }
 

@@ -66,8 +66,12 @@ impl Engine for GraphEngine {
         crate::canary::numerics_class(self).map_err(engine_error)
     }
 
-    fn prepare_reductions(&mut self, _has_spares: bool) -> Vec<SharedReduction> {
-        shared_reductions(&self.trainer)
+    fn prepare_reductions(
+        &mut self,
+        _has_spares: bool,
+        _version: GroupVersion,
+    ) -> Result<Vec<SharedReduction>, EngineError> {
+        Ok(shared_reductions(&self.trainer))
     }
 
     fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion) {

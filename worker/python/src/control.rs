@@ -17,9 +17,9 @@ use crate::link::Link;
 use crate::slot::Slot;
 
 impl ScriptEngine {
-    /// The reducer's index for [`ScriptEngine::control`], which follows `sums` and `measured`.
+    /// The reducer's index for [`ScriptEngine::control`], which follows `measured`.
     pub(crate) fn control_index(&self) -> usize {
-        self.sums.len() + 1
+        self.measured_index() + 1
     }
 
     /// Adds up `counts` over the group, and waits for all reductions of `link`.

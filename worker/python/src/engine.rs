@@ -36,7 +36,7 @@ use convoy_step::times::StepTimes;
 use crate::batches::Batches;
 use crate::exchange::Slots;
 use crate::failure;
-use crate::idle_buckets::IdleBuckets;
+use crate::gradient_buckets::GradientBuckets;
 use crate::interface::calls::{self, Checks, Profiler, Replica};
 use crate::rank_step::computed_shards;
 use crate::slot::Slot;
@@ -57,9 +57,10 @@ pub(crate) struct ScriptEngine {
     /// The number of `training` and `requires_grad` flags.
     pub(crate) flag_count: usize,
     pub(crate) metric_names: Vec<String>,
-    /// The reductions that Python fills and submits: gradients and buffers.
+    /// The first reductions of a step. Python fills and submits them.
+    pub(crate) buckets: GradientBuckets,
+    /// The reductions that Python submits next: the changes of the model's buffers.
     pub(crate) sums: Vec<Arc<TensorBuffer>>,
-    pub(crate) idle_buckets: IdleBuckets,
     /// The reduction after `sums`: each gradient's [`magnitude`](convoy_step::scales::magnitude).
     /// If the group has spares, the model's flags are appended, because `loss` may change them and
     /// spares don't call it.
@@ -106,19 +107,31 @@ impl Engine for ScriptEngine {
         Ok(class)
     }
 
-    fn prepare_reductions(&mut self, has_spares: bool) -> Vec<SharedReduction> {
+    fn prepare_reductions(
+        &mut self,
+        has_spares: bool,
+        version: GroupVersion,
+    ) -> Result<Vec<SharedReduction>, EngineError> {
+        if !self.spec.has_ranks() {
+            self.buckets = GradientBuckets::arrange(&self.replica, self.on_gpu, version)?;
+        }
         let len = self.state.magnitudes.len() + if has_spares { self.flag_count } else { 0 };
         self.measured = Arc::new(HostBuffer::new(vec![0; len]));
-        // Reductions are submitted by their index in this list: `sums`, `measured`, `control`, then
-        // the slots.
+        // Reductions are submitted by their index in this list: `buckets`, `sums`, `measured`,
+        // `control`, then the slots.
+        let buckets = self
+            .buckets
+            .slots()
+            .iter()
+            .map(|bucket| (Arc::clone(bucket) as _, ReduceOp::Sum));
         let sums = self
             .sums
             .iter()
             .map(|sum| (Arc::clone(sum) as _, ReduceOp::Sum));
         let measured = (Arc::clone(&self.measured) as _, ReduceOp::Max);
         let control = (Arc::clone(&self.control) as _, ReduceOp::Sum);
-        let reductions = sums.chain([measured, control]);
-        reductions.chain(self.slots.reductions()).collect()
+        let reductions = buckets.chain(sums).chain([measured, control]);
+        Ok(reductions.chain(self.slots.reductions()).collect())
     }
 
     fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion) {
@@ -127,7 +140,6 @@ impl Engine for ScriptEngine {
         let logs_values = version >= GroupVersion::LOGGED_VALUES;
         self.logged_names = logs_values.then(|| LoggedNames::new(self.spec.data_shards()));
         self.latest.logged_values.clear();
-        self.idle_buckets.reset();
         self.pending.compares_step = false;
         self.pending.has_new_owners = false;
     }

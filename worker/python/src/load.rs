@@ -14,7 +14,8 @@ use convoy_common::spec::{JobSpec, Precision};
 use convoy_common::stacks::ProcessStack;
 use convoy_data::{Files, Fingerprint};
 use convoy_engine::{
-    Engine, EngineError, EngineLoader, JobDescription, JobPlan, ProbesAhead, Readers, data_threads,
+    Engine, EngineError, EngineLoader, GroupVersion, JobDescription, JobPlan, ProbesAhead, Readers,
+    data_threads,
 };
 use convoy_step::activity;
 use convoy_step::logged_values::LoggedNames;
@@ -24,7 +25,7 @@ use convoy_step::reduce::noop_reducer;
 use crate::batches::{Batches, ScriptBatches, requests};
 use crate::engine::{LatestStep, ScriptEngine};
 use crate::exchange::Slots;
-use crate::idle_buckets::IdleBuckets;
+use crate::gradient_buckets::GradientBuckets;
 use crate::interface::calls::{self, Replica};
 use crate::reader_batches::ReaderBatches;
 use crate::shard_sizes;
@@ -124,14 +125,11 @@ impl ScriptEngine {
         let makes_update = !spec.has_ranks();
         let scaled_parameters = if makes_update { sizes.len() } else { 0 };
         let mut flags: Vec<u8> = Vec::new();
+        let mut buckets = GradientBuckets::default();
         if makes_update {
             flags = replica.current_flags()?;
-        }
-        let mut bucket_members = Vec::new();
-        // Idle gradient buckets are skipped only on GPUs, because a CPU group may include workers
-        // of an older release that reduces all buckets.
-        if on_gpu && makes_update {
-            bucket_members = replica.bucket_members()?;
+            // A trial trains without joining a group, which would arrange them again.
+            buckets = GradientBuckets::arrange(&replica, on_gpu, GroupVersion::NEWEST)?;
         }
         let loss_scale = LossScale::new(makes_update && spec.training.precision == Precision::F16);
         let mut engine = Self {
@@ -147,8 +145,8 @@ impl ScriptEngine {
             batches: opened.batches,
             trained_values: sizes.iter().sum(),
             metric_names: Vec::new(),
+            buckets,
             sums: sums.into_iter().map(Arc::new).collect(),
-            idle_buckets: IdleBuckets::new(bucket_members),
             measured: Arc::new(HostBuffer::new(vec![0; scaled_parameters])),
             control: Arc::default(),
             slots: Slots::new(),

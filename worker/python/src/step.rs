@@ -13,7 +13,6 @@ use convoy_engine::{EngineError, StepRequest};
 use convoy_step::activity;
 use convoy_step::counts::Counts;
 use convoy_step::logged_values::NamedValues;
-use convoy_step::reduce::ReduceError;
 use convoy_step::report::{OwnShards, StepReport};
 use convoy_step::runs::{GradientStatus, StepOutcome, StepRuns};
 use convoy_step::scales::{Scales, magnitude, power_of_two, update_magnitudes};
@@ -91,7 +90,8 @@ impl ScriptEngine {
         };
         let factors = Vec::from_iter(exponents.iter().copied().map(power_of_two));
         self.replica
-            .begin_run(factors, scales.limit(), self.idle_buckets.current())?;
+            .begin_run(factors, scales.limit(), self.buckets.idle())?;
+        self.buckets.prepare_run(&self.replica)?;
 
         let link = Link::new(Arc::clone(&self.reducer), step.request.tag);
         let counts = match self.compute_shards(step, &link) {
@@ -106,7 +106,7 @@ impl ScriptEngine {
         step.stopwatch.lap(|times| &mut times.reduction);
 
         let measured = &self.measured.values()[..exponents.len()];
-        self.idle_buckets.update(measured);
+        self.buckets.update_idle(measured);
         let status = match self.spec.training.reproducibility {
             Reproducibility::Bitwise => scales.status(measured, &exponents, has_scales),
             Reproducibility::Fast if scales.float_sums_are_finite(measured) => {
@@ -146,8 +146,7 @@ impl ScriptEngine {
         } = self.replica.read_results()?;
         step.stopwatch.lap(|times| &mut times.backward);
         self.set_measured(&magnitudes, request)?;
-        // The reduction of `measured` has the index after those of `sums`.
-        link.submit(self.sums.len())?;
+        link.submit(self.measured_index())?;
         self.submit_resumed_buckets(link)?;
 
         let mut counts = Counts::for_member(request.checkpoint, request.next_generation);
@@ -161,15 +160,24 @@ impl ScriptEngine {
         Ok((counts, logged))
     }
 
+    /// The reducer's index for [`ScriptEngine::measured`], which follows `buckets` and `sums`.
+    pub(crate) fn measured_index(&self) -> usize {
+        self.buckets.slots().len() + self.sums.len()
+    }
+
     /// Submits the buckets that were skipped as idle but turn out to have gradients. Call after the
     /// magnitudes were submitted; this waits for them if any bucket was skipped.
-    fn submit_resumed_buckets(&self, link: &Link) -> Result<(), ReduceError> {
-        if self.idle_buckets.current().is_empty() {
+    fn submit_resumed_buckets(&self, link: &Link) -> Result<(), EngineError> {
+        if self.buckets.idle().is_empty() {
             return Ok(());
         }
         link.finish()?;
-        let resumed = self.idle_buckets.resumed(&self.measured.values());
-        resumed.into_iter().try_for_each(|index| link.submit(index))
+        let resumed = self.buckets.resumed(&self.measured.values());
+        for bucket in resumed {
+            self.buckets.allocate(&self.replica, bucket)?;
+            link.submit(bucket)?;
+        }
+        Ok(())
     }
 
     /// Takes part in the step as a spare (a worker without shards), by adding zeros to every sum.

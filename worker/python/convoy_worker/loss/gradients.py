@@ -5,24 +5,23 @@ The sums are grouped into *buckets*. During the backward pass of the worker's la
 bucket is handed to `link`, the Rust side, to be all-reduced with the other workers. A gradient's
 *magnitude* is its largest absolute value.
 
-A bucket is *idle* if no worker had a gradient for it in the previous run (attempt at a step), as
-with frozen layers. It is not submitted here. If it gets a gradient after all, that is summed as
-usual, and `submit_resumed_buckets` in `src/step.rs` submits the bucket afterwards. Buckets become
-idle only on GPUs; `src/load.rs` says why.
+A bucket is *idle* if no worker is expected to have a gradient for it, as with frozen layers;
+`src/gradient_buckets.rs` decides that. An idle bucket has no memory, and is not submitted here. If
+it gets a gradient after all, that is summed as usual, and Rust submits the bucket afterwards.
 """
 
 import functools
 import math
-from typing import Any
 
 import convoy_native
 import torch
 from torch import Tensor
 
+from convoy_worker.loss.bucket_sums import BucketSums, Rounding
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.tensors.autograd_graph import used_leaves
-from convoy_worker.tensors.bucket_sums import ABSENT, BucketSums, Rounding, add_gradient_hook
 from convoy_worker.tensors.gpu import digest_on
+from convoy_worker.tensors.gradients import ABSENT, GradientHook
 from convoy_worker.tensors.packing import Tensors
 
 
@@ -37,30 +36,27 @@ class GradientSums(BucketSums):
     def __init__(self, parameters: Tensors, device: torch.device, is_bitwise: bool) -> None:
         self.names = list(parameters)
         self.parameters = list(parameters.values())
-        # Only parameters with the same group id share a bucket. On a GPU, frozen parameters form
-        # group 0, so that their buckets can become idle. On a CPU, every bucket is reduced anyway,
-        # so all parameters are in one group.
-        groups = [
-            int(parameter.requires_grad and device.type != "cpu") for parameter in self.parameters
+        super().__init__(self.parameters, device, is_bitwise)
+        # The script may change `requires_grad` later, but only these values are the same on all
+        # workers, whenever they start.
+        self.starts_frozen = [not parameter.requires_grad for parameter in self.parameters]
+        self.hooks = [
+            GradientHook(parameter, functools.partial(self.on_gradient, index))
+            for index, parameter in enumerate(self.parameters)
         ]
-        super().__init__(self.parameters, groups, device, is_bitwise)
-        # Keep each parameter's AccumulateGrad node alive. Autograd runs the hook on the CUDA stream
-        # on which that node was created, and a new node could be created on any stream that a
-        # forward pass uses.
-        self.accumulators: list[Any] = []
-        for index, parameter in enumerate(self.parameters):
-            add_gradient_hook(parameter, functools.partial(self.on_gradient, index))
-            # A frozen parameter has no such node, so unfreeze it for a moment.
-            requires_grad = parameter.requires_grad
-            parameter.requires_grad_(True)
-            self.accumulators.append(torch.autograd.graph.get_gradient_edge(parameter).node)
-            parameter.requires_grad_(requires_grad)
         # Set during a backward pass whose gradients are summed.
         self.link: convoy_native.Link | None = None
-        # On a GPU, the buckets that this worker has added to since they were last zeroed.
-        self.written: set[int] = set()
         # While `LossChecks.backward_with_digests` sets this, it receives each gradient's digest.
         self.digests: dict[int, str] | None = None
+
+    def arrange_buckets(self, separates_frozen: bool) -> list[int]:
+        """Call between steps. Returns the buckets whose parameters were all frozen at the start."""
+        self.arrange([int(separates_frozen and not is_frozen) for is_frozen in self.starts_frozen])
+        return [
+            bucket
+            for bucket, members in enumerate(self.members)
+            if all(self.starts_frozen[index] for index in members)
+        ]
 
     def begin(self, scales: list[float], limit: float, idle_buckets: list[int]) -> None:
         """Resets the sums for a new run.
@@ -75,15 +71,12 @@ class GradientSums(BucketSums):
         # collects (parameter index, magnitude) in `gpu_magnitudes` until `complete_magnitudes`.
         self.magnitudes = [ABSENT] * len(self.parameters)
         self.gpu_magnitudes: list[tuple[int, Tensor]] = []
+        for bucket in idle_buckets:
+            self.release(bucket)
         # A GPU only ever adds to the sums, so they must start at zero. The CPU's kernel can
         # overwrite a sum instead; see `add_on_cpu`.
-        if self.on_gpu:
-            # An idle bucket that this worker did not write to is still zero. Clear the others.
-            are_zero = set(idle_buckets) - self.written
-            to_clear = [sums for bucket, sums in enumerate(self.buckets) if bucket not in are_zero]
-            if to_clear:
-                torch._foreach_zero_(to_clear)
-            self.written.clear()
+        if self.on_gpu and self.buckets:
+            torch._foreach_zero_(list(self.buckets.values()))
 
     def backward(self, loss: Tensor, link: convoy_native.Link, is_last: bool) -> None:
         """Adds the gradients of `loss`. For the last shard, submits each bucket to `link` as soon
@@ -97,7 +90,7 @@ class GradientSums(BucketSums):
             if loss.requires_grad:
                 loss.backward()
             # `on_gradient` has added buckets during the pass, up to the first incomplete one.
-            while self.next_bucket < len(self.buckets):
+            while self.next_bucket < len(self.members):
                 self.add_next_bucket()
         finally:
             self.link = None
@@ -109,7 +102,7 @@ class GradientSums(BucketSums):
         trained = {
             index for index, parameter in enumerate(self.parameters) if parameter.requires_grad
         }
-        used = used_leaves(loss) if is_last and len(self.buckets) > 1 else None
+        used = used_leaves(loss) if is_last and len(self.members) > 1 else None
         if used is None:
             return trained
         return {index for index in trained if id(self.parameters[index]) in used}
@@ -129,7 +122,7 @@ class GradientSums(BucketSums):
         awaited.remove(index)
         # All workers must submit the buckets in the same order, whatever order their gradients
         # arrive in.
-        while self.next_bucket < len(self.buckets) and not self.awaited[self.next_bucket]:
+        while self.next_bucket < len(self.members) and not self.awaited[self.next_bucket]:
             self.add_next_bucket()
 
     def add_next_bucket(self) -> None:
@@ -146,10 +139,10 @@ class GradientSums(BucketSums):
                 (index, digest_on(gradient.device, [gradient]))
                 for index, gradient in gradients.items()
             )
-        if not self.on_gpu:
-            self.add_on_cpu(bucket, gradients)
-        elif gradients:
+        if self.on_gpu and gradients:
             self.add_on_gpu(bucket, gradients)
+        elif not self.on_gpu and bucket in self.buckets:
+            self.add_on_cpu(bucket, gradients)
         # If an idle bucket got a gradient, the Rust side submits it later.
         if self.is_last and bucket not in self.idle_buckets:
             assert self.link
@@ -158,6 +151,7 @@ class GradientSums(BucketSums):
     def take_gradient(self, index: int) -> Tensor:
         parameter = self.parameters[index]
         assert parameter.grad is not None
+        self.allocate(self.bucket_of[index])
         gradient = self.in_layout(index, parameter.grad)
         parameter.grad = None
         return gradient
@@ -175,7 +169,6 @@ class GradientSums(BucketSums):
                 self.parts[index].zero_()
 
     def add_on_gpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
-        self.written.add(bucket)
         # The magnitudes stay on the GPU for now, because reading them would wait for it.
         magnitudes = torch._foreach_norm(list(gradients.values()), math.inf)
         self.gpu_magnitudes.extend(zip(gradients, magnitudes, strict=True))
@@ -210,8 +203,9 @@ class GradientSums(BucketSums):
         self.to_floats({index: self.scales[index] for index in present})
         if loss_scale != 1 and present:
             torch._foreach_div_([self.views[index] for index in present], loss_scale)
-        for parameter, view, has_gradient in zip(
-            self.parameters, self.views, is_present, strict=True
-        ):
-            # Detached, so that an optimizer that assigns to `grad.data` can't move the view.
-            parameter.grad = view.detach().to(parameter.dtype) if has_gradient else None
+        for index, parameter in enumerate(self.parameters):
+            if is_present[index]:
+                # Detached, so that an optimizer that assigns to `grad.data` can't move the view.
+                parameter.grad = self.views[index].detach().to(parameter.dtype)
+            else:
+                parameter.grad = None

@@ -67,7 +67,7 @@ class LossReplica(Replica):
         return {"model": uncompiled(self.model)}
 
     def build_state(self) -> list[Tensor]:
-        """Returns the tensors that a step all-reduces: gradient buckets, then buffer changes."""
+        """Returns the tensors that a step all-reduces after the gradient buckets."""
         plain = uncompiled(self.model)
         self.buffers = Buffers(plain, self.device)
         self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
@@ -79,13 +79,18 @@ class LossReplica(Replica):
             self.steps_per_epoch,
             self.script.schedule_settings(),
         )
-        return [*self.gradients.buckets, *(group.sum for group in self.buffers.groups)]
+        return [group.sum for group in self.buffers.groups]
 
     def trained_sizes(self) -> list[int]:
         return [parameter.numel() for parameter in self.gradients.parameters]
 
-    def bucket_members(self) -> list[list[int]]:
-        return self.gradients.members
+    def arrange_buckets(self, separates_frozen: bool) -> tuple[list[list[int]], list[int]]:
+        """Returns the parameter indexes in each bucket, and the buckets that started frozen."""
+        frozen_buckets = self.gradients.arrange_buckets(separates_frozen)
+        return self.gradients.members, frozen_buckets
+
+    def allocate_bucket(self, bucket: int) -> Tensor:
+        return self.gradients.allocate(bucket)
 
     def current_flags(self) -> bytes:
         return self.state.flags.current()
@@ -166,7 +171,7 @@ class LossReplica(Replica):
         if is_last:
             # The buffers' sums are numbered after the gradient buckets; see `build_state`.
             for group in range(len(self.buffers.groups)):
-                link.submit(len(self.gradients.buckets) + group)
+                link.submit(len(self.gradients.members) + group)
 
     def contribute_zeros(self, step: int, link: convoy_native.Link) -> None:
         """Takes part in a step as a spare, by acting as a last shard with no samples."""

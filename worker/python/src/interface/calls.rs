@@ -129,7 +129,8 @@ methods! {
 
     // Only for a script without ranks.
     impl Replica as "loss.replica.LossReplica" {
-        fn bucket_members() -> Vec<Vec<usize>>;
+        fn arrange_buckets(separates_frozen: bool) -> (Vec<Vec<usize>>, Vec<usize>);
+        fn allocate_bucket(bucket: usize) -> TensorBuffer;
         fn current_flags() -> Vec<u8>;
         fn set_flags(flags: &[i32]);
         fn begin_run(scales: Vec<f64>, limit: f32, idle_buckets: &[usize]);

@@ -184,15 +184,15 @@ impl Training {
         let JoinedGroup { attempt, ring, .. } = joined;
         let engine = &mut self.loaded.engine;
         let has_spares = joined.roles.owners() < ring.world();
-        let reducer = GroupReducer::new(Arc::clone(ring), engine.prepare_reductions(has_spares));
+        let reductions = engine.prepare_reductions(has_spares, joined.version)?;
+        let reducer = GroupReducer::new(Arc::clone(ring), reductions);
         engine.connect(self.liveness.instrument(reducer), joined.version);
         self.liveness.watch_gpu(ring.gpu_stalls());
         // Reset the reduction count, which may differ between members if the previous ring failed.
         self.liveness.on_group_entered();
-        let rank_and_world = (ring.rank(), ring.world());
         self.checkpoints.set_group(
             *attempt,
-            rank_and_world,
+            (ring.rank(), ring.world()),
             joined.folders.storage_mode,
             |rank, world| engine.slice_len(rank, world),
         )?;

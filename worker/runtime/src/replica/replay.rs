@@ -69,7 +69,9 @@ impl Replay {
     ) -> Result<Self, EngineError> {
         let mut loaded = LoadedJob::load(spec, files, me, loader)?;
         // `false`: there are no spares. With one member, the reductions have nothing to add up.
-        loaded.engine.prepare_reductions(false);
+        loaded
+            .engine
+            .prepare_reductions(false, GroupVersion::NEWEST)?;
         let reducer = Arc::new(TickingReducer(Arc::clone(&progress)));
         loaded.engine.connect(reducer, GroupVersion::NEWEST);
         Ok(Self {

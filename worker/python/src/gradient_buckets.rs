@@ -1,0 +1,103 @@
+//! The all-reduce buffers of a script's gradients, for a script without ranks. An *idle* bucket is
+//! a group of parameters of which none has a gradient, such as those of a frozen backbone. It has
+//! no memory and is not reduced.
+//!
+//! A script may unfreeze a layer at any time, so a step can't know in advance which buckets are
+//! idle. It assumes the same ones as in the previous *run* (one attempt at a step), and in a
+//! group's first run those that were frozen when the model was built. If a skipped bucket turns out
+//! to have a gradient, it is reduced late.
+//!
+//! **Invariant:** all workers agree on the idle buckets, because they derive them only from the
+//! initial model and from all-reduced values.
+
+use std::sync::Arc;
+
+use convoy_engine::{EngineError, GroupVersion};
+
+use crate::interface::calls::Replica;
+use crate::slot::Slot;
+
+/// The default has no buckets, which suits a script with ranks.
+#[derive(Default)]
+pub(crate) struct GradientBuckets {
+    /// The parameter indexes in each bucket.
+    members: Vec<Vec<usize>>,
+    /// **Invariant:** a filled slot holds the tensor in which Python sums the bucket.
+    slots: Vec<Arc<Slot>>,
+    idle: Vec<usize>,
+    can_be_idle: bool,
+}
+
+impl GradientBuckets {
+    /// Has Python divide the parameters as all members of a group with this version do.
+    pub(crate) fn arrange(
+        replica: &Replica,
+        on_gpu: bool,
+        version: GroupVersion,
+    ) -> Result<Self, EngineError> {
+        // Older workers reduce all buckets in a group's first run. On CPUs they do so in every run,
+        // and mix frozen parameters with the others.
+        let starts_idle = version >= GroupVersion::FROZEN_BUCKETS;
+        let can_be_idle = starts_idle || on_gpu;
+        let (members, frozen) = replica.arrange_buckets(can_be_idle)?;
+        Ok(Self {
+            slots: members.iter().map(|_| Arc::default()).collect(),
+            members,
+            idle: if starts_idle { frozen } else { Vec::new() },
+            can_be_idle,
+        })
+    }
+
+    pub(crate) fn slots(&self) -> &[Arc<Slot>] {
+        &self.slots
+    }
+
+    pub(crate) fn idle(&self) -> &[usize] {
+        &self.idle
+    }
+
+    /// Makes the slots match Python's buckets. Call after `begin_run` has released the idle ones.
+    pub(crate) fn prepare_run(&self, replica: &Replica) -> Result<(), EngineError> {
+        for &bucket in &self.idle {
+            self.slots[bucket].clear();
+        }
+        for bucket in 0..self.slots.len() {
+            if !self.idle.contains(&bucket) {
+                self.allocate(replica, bucket)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a bucket ready to be submitted.
+    pub(crate) fn allocate(&self, replica: &Replica, bucket: usize) -> Result<(), EngineError> {
+        let slot = &self.slots[bucket];
+        if !slot.is_filled() {
+            slot.fill(Arc::new(replica.allocate_bucket(bucket)?));
+        }
+        Ok(())
+    }
+
+    /// The buckets that were skipped although some worker has a gradient for them.
+    pub(crate) fn resumed(&self, magnitudes: &[i32]) -> Vec<usize> {
+        let mut resumed = self.idle.clone();
+        resumed.retain(|bucket| self.has_gradient(*bucket, magnitudes));
+        resumed
+    }
+
+    /// Recomputes the idle buckets. Call after a run, with its all-reduced gradient magnitudes.
+    pub(crate) fn update_idle(&mut self, magnitudes: &[i32]) {
+        if self.can_be_idle {
+            let buckets = 0..self.members.len();
+            self.idle =
+                Vec::from_iter(buckets.filter(|bucket| !self.has_gradient(*bucket, magnitudes)));
+        }
+    }
+
+    /// Whether any parameter of `bucket` has a gradient. A missing gradient has a negative
+    /// magnitude.
+    fn has_gradient(&self, bucket: usize, magnitudes: &[i32]) -> bool {
+        let mut parameters = self.members[bucket].iter();
+        parameters.any(|parameter| magnitudes[*parameter] >= 0)
+    }
+}
