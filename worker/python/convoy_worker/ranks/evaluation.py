@@ -4,9 +4,9 @@ communicate then, because they have different numbers of validation batches.
 
 from typing import Any
 
+from convoy_worker.distributed.call import Call
 from convoy_worker.distributed.lockstep import Lockstep, Task
 from convoy_worker.distributed.peers import MissingRank, Peers
-from convoy_worker.distributed.call import Call
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.warning_log import Warn

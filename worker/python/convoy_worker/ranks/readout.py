@@ -10,8 +10,8 @@ from torch import Tensor
 
 from convoy_worker.ranks.state import RankState
 from convoy_worker.ranks.step import StepResult, TrainedStep
-from convoy_worker.tensors.gradients import magnitudes_of
 from convoy_worker.tensors.gpu import Downloads
+from convoy_worker.tensors.gradients import magnitudes_of
 
 
 class FiniteCheck:
