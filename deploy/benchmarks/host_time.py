@@ -16,7 +16,6 @@ import statistics
 import sys
 import tempfile
 import time
-from collections import Counter
 from collections.abc import Callable
 from importlib import import_module
 from multiprocessing.connection import Connection
@@ -69,17 +68,18 @@ class StepTimes(NamedTuple):
     around: float
 
 
-def time_calls(owner: Any, name: str, seconds: Counter[str]) -> None:
+def time_calls(owner: Any, name: str, seconds: dict[str, float]) -> None:
     """Makes the method add its CPU time to `seconds[name]`, less that of nested timed methods."""
     method = getattr(owner, name)
+    seconds[name] = 0.0
 
     @functools.wraps(method)
     def timed(*arguments: Any) -> Any:
-        start = time.process_time() - seconds.total()
+        start = time.process_time() - sum(seconds.values())
         try:
             return method(*arguments)
         finally:
-            seconds[name] += time.process_time() - seconds.total() - start
+            seconds[name] += time.process_time() - sum(seconds.values()) - start
 
     setattr(owner, name, timed)
 
@@ -105,7 +105,7 @@ def serve(tree: Path, connection: Connection) -> None:
     import_module("support.package").load()
     groups = import_module("support.groups")
     replica = import_module("convoy_worker.ranks.replica")
-    seconds: Counter[str] = Counter()
+    seconds: dict[str, float] = {}
     for name in ("own_ranks", "train", "commit", "fetch"):
         time_calls(replica.RankReplica, name, seconds)
     time_calls(replica.Lockstep, "run", seconds)
@@ -119,11 +119,11 @@ def serve(tree: Path, connection: Connection) -> None:
         project.set(training={"data_shards": WORKERS, "global_batch": 4 * WORKERS, "epochs": 1000})
         run_plain = plain_step()
         group = groups.Group(project, WORKERS)
-        before: Counter[str] = Counter()
+        before = seconds
         while connection.recv():
             group.step()
             after = group.workers[0].call("seconds")
-            taken = after - before
+            taken = {name: after[name] - before[name] for name in after}
             before = after
             inside = taken["run"] - run_plain()
             around = taken["own_ranks"] + taken["train"] + taken["commit"]
