@@ -30,7 +30,7 @@ from convoy_worker.state.flags import Flags
 from convoy_worker.state.format import MODEL_PREFIX, check_dtypes, check_shapes, load_entries
 from convoy_worker.state.optimization import load_optimizer, parameters_of
 from convoy_worker.state.optimizer_wrappers import is_optimizer
-from convoy_worker.state.quantizers import size_weight_quantizers
+from convoy_worker.state.quantizers import prepare_quantized_modules
 from convoy_worker.tensors.packing import Tensors, is_expanded, storage_address
 
 
@@ -85,7 +85,7 @@ class RankState:
             "" if is_single else f"{path}.": unwrapped(module) for path, module in modules.items()
         }
         for module in modules.values():
-            size_weight_quantizers(module)
+            prepare_quantized_modules(module)
         # The latest result of `members`.
         self.listed_members = Members(self.modules, self.parameters)
         self.encoded_moments: dict[str, EncodedMoments] = {}
