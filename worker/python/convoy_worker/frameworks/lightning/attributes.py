@@ -19,12 +19,12 @@ from convoy_worker.ranks.originals import CONTAINER_TYPES, is_array
 from convoy_worker.ranks.state_parts import (
     StateParts,
     has_own_state,
-    is_optimizer,
     is_script_object,
     items_of,
 )
 from convoy_worker.ranks.state_values import StateValues
 from convoy_worker.state.encoding import JSON_TYPES
+from convoy_worker.state.optimizer_wrappers import is_optimizer
 
 # An attribute that is longer than this at the start is assumed to be data, such as a list of files,
 # and is not saved. The reproducibility checks still notice if it changes.
