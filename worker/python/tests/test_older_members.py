@@ -1,0 +1,36 @@
+"""While a job's workers are upgraded, those of an older release compare the hashes of their calls'
+signatures with ours. So the signatures must be those of that release.
+"""
+
+import pytest
+from convoy_worker.distributed.sequencer import Sequencer
+from support.groups import Exchange, Group
+
+SIGNATURES = {
+    "dist.all_gather_object([None] * 4, 'text')": "all_gather of int64 [1]",
+    "dist.broadcast_object_list([None], 0)": "broadcast from rank 0 of int64 [1]",
+    "dist.reduce_scatter_tensor(torch.zeros(2), torch.zeros(8))": (
+        "reduce_scatter (SUM) of float32 [4, 2]"
+    ),
+    "dist.all_to_all_single(torch.zeros(8), torch.zeros(8))": "all_to_all of float32 [4, 2]",
+}
+
+
+@pytest.mark.parametrize("call", SIGNATURES)
+def test_call_has_the_signature_of_the_older_release(project, monkeypatch, tmp_path, call):
+    log = tmp_path / "signatures"
+    submit = Sequencer.submit
+
+    def logging_submit(sequencer, header, calls):
+        with log.open("a") as file:
+            print(header.signature, file=file)
+        submit(sequencer, header, calls)
+
+    monkeypatch.setattr(Sequencer, "submit", logging_submit)
+    monkeypatch.setattr(Exchange, "is_pipelined", lambda _: False)
+    code = f"""
+def factor(state, batch, progress):
+    {call}
+    return 1"""
+    Group(project.linear(code)).train(1)
+    assert SIGNATURES[call] in log.read_text().splitlines()
