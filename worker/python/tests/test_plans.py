@@ -11,6 +11,7 @@ import pytest
 import torch
 from convoy_worker.distributed import buckets
 from convoy_worker.distributed.peers import Peers
+from convoy_worker.distributed.rank import Rank
 from support.groups import Exchange, Group, ScriptFailed
 
 SCRIPT = """
@@ -158,3 +159,43 @@ def test_buckets_of_cpus_and_gpus_give_the_same_means(is_bitwise):
     for parameter, mean in zip(parameters[:-1], expected, strict=False):
         assert torch.equal(parameter.grad, mean)
     assert not parameters[-1].grad.isfinite().any() and not expected[-1].isfinite().any()
+
+
+def confirmations_in_planned_step(project, monkeypatch):
+    """How often the host verifies NCCL's results while the script's second step runs."""
+    log = Path("confirmations").absolute()
+
+    def confirm(_):
+        if Rank.current.is_in_step:
+            log.write_text(log.read_text() + "x")
+
+    monkeypatch.setattr(buckets, "bucket_class", lambda device: buckets.GpuBucket)
+    monkeypatch.setattr(Peers, "runs_ahead", True)
+    monkeypatch.setattr(Exchange, "confirm", confirm)
+    log.write_text("")
+    group = Group(project).train(1)
+    log.write_text("")
+    group.step()
+    return len(log.read_text())
+
+
+INDEX_BUFFER = """
+plain_setup = setup
+def setup():
+    state = plain_setup()
+    state['model'].module.register_buffer('positions', torch.arange(4))
+    return state"""
+TWO_UPDATES = """
+plain_step = step
+def step(state, batch, progress):
+    plain_step(state, batch, progress)
+    return plain_step(state, batch, progress)"""
+
+
+@pytest.mark.parametrize(
+    ("code", "expected"),
+    [("", 0), (INDEX_BUFFER, 1), (TWO_UPDATES, 1)],
+    ids=["plain", "index buffer", "two updates"],
+)
+def test_results_that_could_fail_a_kernel_are_confirmed(project, monkeypatch, code, expected):
+    assert confirmations_in_planned_step(write(project, code), monkeypatch) == expected

@@ -25,8 +25,11 @@ class Call:
     # False for calls that Convoy makes itself, about which an evaluation need not warn.
     is_from_script = True
     # After a lost worker, NCCL may return arbitrary values. If False, such a result does no harm
-    # until the step is discarded, so the host need not wait to verify it.
+    # until the step is discarded, so the host need not wait to verify it. A value that fails a
+    # kernel's assertion, such as an index out of range, does harm: it ends the CUDA context.
     needs_confirmation = True
+    # Whether the result becomes gradients, and so reaches the weights of any later pass.
+    sets_gradients = False
 
     def __init__(self, signature: str) -> None:
         """`signature` describes the call in errors, and must be equal on all ranks."""

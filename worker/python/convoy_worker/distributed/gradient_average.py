@@ -268,6 +268,7 @@ class EndOfBackward(Call):
     """Waits for the sums. Returns, for each average, the buckets that hold new means."""
 
     needs_confirmation = False
+    sets_gradients = True
 
     def __init__(self, averages: list[GradientAverage]) -> None:
         numbers = ", ".join(str(average.number + 1) for average in averages)

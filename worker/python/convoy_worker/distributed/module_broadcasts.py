@@ -39,7 +39,7 @@ def broadcast_buffers(module: nn.Module, ignored: Collection[str]) -> None:
     broadcast = Broadcast("the broadcast of DistributedDataParallel's buffers", flat, 0)
     # An evaluation warns of the script's own collectives, but not of this one.
     broadcast.is_from_script = False
-    broadcast.needs_confirmation = False
+    broadcast.needs_confirmation = any(map(may_hold_indexes, buffers))
     received = broadcast.send()
     # During a step, rank 0 would only receive its own values back.
     if rank.index == 0 and rank.is_in_step:
@@ -65,6 +65,11 @@ def list_buffers(module: nn.Module, ignored: Collection[str]) -> list[Tensor]:
                 by_id[id(buffer)] = buffer
         waiting.extend(reversed(part._modules.values()))
     return list(by_id.values())
+
+
+def may_hold_indexes(buffer: Tensor) -> bool:
+    """True for a table of positions, but not for a counter such as BatchNorm's."""
+    return buffer.ndim > 0 and buffer.dtype in (torch.int64, torch.int32)
 
 
 def type_and_device(tensor: Tensor) -> tuple[torch.dtype, bool]:

@@ -29,6 +29,8 @@ class PlannedCall(NamedTuple):
     first: Reduction
     # An all-reduce that follows without a check of the header.
     second: Reduction | None = None
+    # See `Call.sets_gradients`.
+    sets_gradients: bool = False
 
 
 @dataclass

@@ -99,7 +99,7 @@ class Sequencer:
             return PlannedCall(call.signature, standalone_reduction(device), call.reduction())
         words = call.frame_words(self.peers)
         first = HOST_HEADER if words is None else frame_reduction(words, device)
-        return PlannedCall(call.signature, first)
+        return PlannedCall(call.signature, first, sets_gradients=call.sets_gradients)
 
     def run_as_planned(self, calls: list[Call], planned: PlannedCall) -> Any:
         call = calls[0]
@@ -142,12 +142,20 @@ class Sequencer:
         payload = header.payload()
         call.pack(contributing(calls), payload, self.peers)
         self.submit(header, calls)
-        if self.peers.runs_ahead and not call.needs_confirmation:
+        if self.peers.runs_ahead and not self.needs_confirmation(call):
             self.peers.wait_on_gpu()
         else:
             self.check_headers()
             self.peers.confirm()
         return call.unpack(payload, self.peers)
+
+    def needs_confirmation(self, call: Call) -> bool:
+        """Invalid gradients are harmless only in the step's last pass. A later pass could compute
+        NaN with the updated weights, which fails the assertions of kernels such as `BCELoss`.
+        """
+        if call.sets_gradients and any(planned.sets_gradients for planned in self.remaining):
+            return True
+        return call.needs_confirmation
 
     def run_on_gpu(self, call: GpuCall, calls: list[Call], is_planned: bool) -> None:
         header = Header(call.signature, standalone_reduction(self.peers.device))
