@@ -199,3 +199,14 @@ def step(state, batch, progress):
 )
 def test_results_that_could_fail_a_kernel_are_confirmed(project, monkeypatch, code, expected):
     assert confirmations_in_planned_step(write(project, code), monkeypatch) == expected
+
+
+def test_buffers_of_any_type_are_broadcast_under_autocast(project):
+    code = """
+plain_setup = setup
+def setup():
+    state = plain_setup()
+    for name in ('first', 'second'):
+        state['model'].module.register_buffer(name, torch.ones(4, dtype=torch.float16))
+    return state"""
+    Group(write(project, code).set(training={"precision": "bf16"})).train(1)

@@ -33,7 +33,9 @@ def broadcast_buffers(module: nn.Module, ignored: Collection[str]) -> None:
     device = buffers[0].device
     rank = Rank.current
     if rank.index == 0:
-        flat = torch.cat([flatten(run).to(device) for run in runs])
+        # On a CPU, autocast rejects a `cat` of the other 16-bit type.
+        with torch.autocast("cpu", enabled=False):
+            flat = torch.cat([flatten(run).to(device) for run in runs])
     else:
         flat = torch.empty(sum(run_bytes), dtype=torch.uint8, device=device)
     broadcast = Broadcast("the broadcast of DistributedDataParallel's buffers", flat, 0)
