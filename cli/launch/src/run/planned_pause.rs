@@ -21,8 +21,7 @@ impl PlannedPause {
         })
     }
 
-    /// Whether the workers have evaluated the epoch and wait. This goes by their position, because
-    /// a job that starts beyond the epoch may have no evaluation.
+    /// Whether the workers have evaluated the epoch, and wait.
     pub(super) fn is_due(self, view: &v1::JobView) -> bool {
         let Some(progress) = &view.progress else {
             return false;
@@ -30,11 +29,24 @@ impl PlannedPause {
         let position = progress.position.unwrap_or_default();
         let equal_part = progress.steps / u64::from(progress.epochs.max(1));
         let steps_per_epoch = self.steps_per_epoch.map_or(equal_part, u64::from);
+        let is_evaluated = match position.phase() {
+            // A job that starts beyond the epoch may have no evaluation to show.
+            v1::Phase::Train => true,
+            // The leader keeps the furthest position, so it shows this phase until the next step.
+            v1::Phase::Evaluate => self.has_evaluation(view),
+            v1::Phase::Finish | v1::Phase::Unspecified => false,
+        };
         // An earlier generation may have been further than the state from which this one starts.
         view.state() == v1::JobState::Training
             && position.generation == view.generation
-            && position.phase() == v1::Phase::Train
             && position.step >= u64::from(self.epoch) * steps_per_epoch.max(1)
+            && is_evaluated
+    }
+
+    fn has_evaluation(self, view: &v1::JobView) -> bool {
+        let newest = view.evaluations.last().and_then(|last| last.epoch);
+        // Evaluations count epochs from 0.
+        newest.is_some_and(|evaluated| evaluated.epoch + 1 >= self.epoch)
     }
 }
 
@@ -74,6 +86,23 @@ mod tests {
         assert!(!pause.is_due(&view(2, 20, v1::Phase::Evaluate)));
         assert!(!pause.is_due(&view(2, 20, v1::Phase::Finish)));
         assert!(!pause.is_due(&view(1, 20, v1::Phase::Train)));
+    }
+
+    #[test]
+    fn pause_is_due_although_the_position_stays_at_the_evaluation() {
+        let pause = PlannedPause {
+            epoch: 2,
+            steps_per_epoch: None,
+        };
+        let is_due_after = |epoch| {
+            let mut evaluation = v1::Evaluation::default();
+            evaluation.epoch.get_or_insert_default().epoch = epoch;
+            let mut view = view(2, 20, v1::Phase::Evaluate);
+            view.evaluations.push(evaluation);
+            pause.is_due(&view)
+        };
+        assert!(!is_due_after(0));
+        assert!(is_due_after(1));
     }
 
     #[test]

@@ -15,6 +15,9 @@ use super::worker_host::StopScope;
 /// Shorter than the 30 s after which Slurm and Kubernetes kill a process that they have signalled.
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
+/// Nothing is about to kill a run that pauses as planned, so a large checkpoint may take its time.
+const PLANNED_STOP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
 /// A graceful stop in progress.
 #[derive(Clone, Copy)]
 pub(super) struct PendingStop {
@@ -43,9 +46,8 @@ pub(super) fn all_workers_exited(view: &v1::JobView) -> bool {
 pub(super) fn stop_timeout(interrupt: Interrupt) -> Duration {
     match interrupt {
         Interrupt::SpotNotice => SpotCloud::MAX_NOTICE,
-        Interrupt::Keyboard | Interrupt::Terminate | Interrupt::HangUp | Interrupt::Planned => {
-            STOP_TIMEOUT
-        }
+        Interrupt::Planned => PLANNED_STOP_TIMEOUT,
+        Interrupt::Keyboard | Interrupt::Terminate | Interrupt::HangUp => STOP_TIMEOUT,
     }
 }
 
