@@ -299,3 +299,20 @@ def test_each_batch_of_several_ranks_is_read_once_in_the_background():
             read_ahead.fetch(source)
     assert len(readers) == len(sources)
     assert threading.get_ident() not in readers
+
+
+def test_state_whose_only_private_tensor_is_a_large_json_reaches_a_new_worker(project):
+    code = """
+def setup(device):
+    model = DistributedDataParallel(nn.Linear(8, 4))
+    return {"model": model, "sgd": torch.optim.SGD(model.parameters(), 0.1), "losses": []}
+def step(state, batch, progress):
+    loss = nn.functional.cross_entropy(state["model"](batch[0]), batch[1])
+    loss.backward()
+    state["sgd"].step()
+    state["sgd"].zero_grad()
+    state["losses"] += [loss.item()] * 2000
+    return loss"""
+    group = Group(project.linear(code).set(training={"data_shards": 2})).train(3)
+    group.add_worker()
+    assert group.train(1).digest() == Group(project).train(4).digest()

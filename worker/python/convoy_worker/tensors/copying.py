@@ -17,6 +17,7 @@ from convoy_worker.tensors.packing import (
     describe,
     flat_bytes,
     from_bytes,
+    pack,
     words_for,
 )
 
@@ -98,7 +99,7 @@ class Copies:
 
 class Packer:
     """Gives the result of `packing.pack`, but on `device`. The last tensor's layout may change at
-    no cost, since that one holds JSON.
+    no cost, since that one usually holds JSON.
     """
 
     def __init__(self, device: torch.device) -> None:
@@ -107,6 +108,8 @@ class Packer:
         self.layout: list[Any] = []
 
     def pack(self, tensors: Tensors) -> Tensor:
+        if not tensors:
+            return pack(tensors).to(self.device, non_blocking=True)
         fixed = dict(tensors)
         last_name, last = fixed.popitem()
         sources = list(fixed.values())
