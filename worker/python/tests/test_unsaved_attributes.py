@@ -205,6 +205,18 @@ def test_values_that_results_do_not_depend_on_may_change(project, case):
     Worker(project, HARMLESS[case], edition=2).train(3)
 
 
+def test_check_accepts_a_model_that_rejects_entries_of_its_own_state_dict(project):
+    code = """
+history = []
+def after_step(model, progress):
+    history.append(progress.step)
+def save_with_constant(model, destination, prefix, keep_vars):
+    nn.Module._save_to_state_dict(model, destination, prefix, keep_vars)
+    destination[prefix + 'absmax'] = torch.ones(2)
+Network._save_to_state_dict = save_with_constant"""
+    Worker(project, code, edition=2).train(1)
+
+
 def test_check_leaves_the_values_as_training_has_set_them(project):
     code = """
 history, total = [], torch.zeros(())

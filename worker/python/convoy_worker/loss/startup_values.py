@@ -27,6 +27,7 @@ from convoy_worker.script.attributes import (
     public_items,
 )
 from convoy_worker.script.fingerprints import is_harmless, is_iterator, is_job_class
+from convoy_worker.state.derived_entries import load_state_dict
 from convoy_worker.tensors.packing import storage_address
 
 # A container that is longer at startup is taken for constant data, and is not copied.
@@ -242,7 +243,7 @@ class StartupValues:
                 if watched.has_changed():
                     stack.enter_context(watched.reverted())
             # The weights are loaded from themselves, but loading may also set attributes.
-            self.model.load_state_dict(state)
+            load_state_dict(self.model, state, "model.")
             yield
 
     def model_state(self) -> dict[str, Any]:
