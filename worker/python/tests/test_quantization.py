@@ -102,6 +102,14 @@ def test_loss_form_passes_the_check_without_warnings(project, name):
     assert project.tiny(NETWORKS[name], LOSS_FORM).warnings() == ""
 
 
+def test_ranks_keep_4_bit_layers_from_repacking_their_weights(project):
+    code = """
+def factor(state, batch, progress):
+    assert not state['model'].module[0].support_avx512bf16_for_cpu
+    return 1"""
+    Group(project.linear(QLORA, STEP_FORM, code)).train(1)
+
+
 def test_loss_form_needs_ranks_for_quantizers_that_resize_their_buffers(project):
     project.tiny(UNFUSED, LOSS_FORM)
     assert_contains(project.error(), "1.weight_fake_quant.scale", "set python.ranks = true")
