@@ -18,7 +18,8 @@ from convoy_worker.tensors.packing import WORD_BYTES, Tensors, storage_address
 # A smaller weight is cheaper to copy with the others than to check by itself.
 MIN_FROZEN_BYTES = 1 << 17
 # A weight's words are arranged in rows of this length, and its checksum holds the sum of each
-# column. The length is a prime, so that swapping or rolling a weight's rows changes the sums.
+# column. The length is a prime, so that swapping or rolling a weight's rows changes the sums. They
+# stay the same only if a write moves values by a multiple of this length, or cancels in a column.
 COLUMNS = 1021
 
 
