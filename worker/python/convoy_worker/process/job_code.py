@@ -16,6 +16,8 @@ from convoy_worker.process.pins import COPY
 class Job:
     # Set when the script's import begins, for code that has only an exception to go by.
     script: Path | None = None
+    # `python.edition`, for the patches of libraries, which have no `Script`.
+    edition = 1
     # How this kind of script can batch samples of different shapes, once the kind is known.
     collate_cures: tuple[str, ...] = ()
 

@@ -69,6 +69,7 @@ class Script:
         self.has_sampler: bool = python.get("sampler", False)
         # Specs of edition 1 only get a warning for some scripts that later editions refuse.
         self.edition: int = python.get("edition", 1)
+        Job.edition = self.edition
         self.contract = contract_for(python)
         # Whether the spec has a [data] table, so that Convoy's readers supply the batches. Only
         # then is the number of classes provided.

@@ -16,9 +16,10 @@ from torch.utils._pytree import tree_map_only
 from convoy_worker import patches
 from convoy_worker.distributed.process_group import refuse
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.errors import Code
 from convoy_worker.process.job_code import calling_line
 from convoy_worker.ranks.evaluation import EvaluationLockstep
+from convoy_worker.ranks.libraries import editions
 from convoy_worker.ranks.libraries.variables import keep_per_rank
 
 SUPPORTED_TYPES = ("NO", "MULTI_CPU", "MULTI_GPU")
@@ -91,7 +92,8 @@ def on_own_device(construct: Callable[..., None]) -> Callable[..., None]:
             # Otherwise Accelerate would choose the number of threads by the machine's cores.
             os.environ.setdefault("OMP_NUM_THREADS", str(torch.get_num_threads()))
             options.pop("backend", None)
-            if Rank.world.device.type == "cpu" and Rank.world.size > 1:
+            has_cpu_ranks = Rank.world.device.type == "cpu" and Rank.world.size > 1
+            if has_cpu_ranks and not editions.is_first_edition():
                 cpu = True
         construct(state, cpu, **options)
 
@@ -105,6 +107,8 @@ def registering(construct: Callable[..., None]) -> Callable[..., None]:
         kind = accelerator.distributed_type.name
         if kind not in SUPPORTED_TYPES:
             refuse(f"Accelerate's {kind}", "remove its plugin, so that Accelerate uses DDP")
+        if kind == "NO":
+            editions.warn_of_one_process("Accelerate")
         if Rank.current.is_in_setup:
             Rank.current.library_parts.append(Accelerator(accelerator))
 
@@ -127,12 +131,12 @@ def report_foreign(accelerator: Any) -> None:
     """Reports an Accelerator that the current rank's `setup()` did not create."""
     if accelerator.gradient_accumulation_steps > 1 or accelerator.scaler:
         unsaved = "GradScaler" if accelerator.scaler else "count of accumulated steps"
-        raise ScriptError(
+        editions.report_unsaved(
             f"{calling_line(Rank.world.script)}: this rank's setup() did not create the "
             f"Accelerator, so its {unsaved} can't be saved",
-            hint=OWN_ACCELERATOR_CURE,
-            code=Code.UNSAVED_STATE,
+            OWN_ACCELERATOR_CURE,
         )
+        return
     Rank.world.warn(
         Code.UNSAVED_STATE,
         "an Accelerator that setup() did not create is not saved, and keeps the models of all "
