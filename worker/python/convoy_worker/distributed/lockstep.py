@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+import convoy_native
 import torch
 
 from convoy_worker.distributed.call import Call
@@ -24,6 +25,7 @@ from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.distributed.rank_threads import RankThread, idle_threads
 from convoy_worker.distributed.sequencer import Sequencer
+from convoy_worker.process.known_errors import DEVICE_ASSERT
 from convoy_worker.script.seeding import Seeder, reset_cudnn_dropout
 
 
@@ -63,11 +65,12 @@ class Lockstep:
         for rank in self.tasks:
             rank.lockstep = self
         try:
-            results = self.run_threads() if self.threads else self.run_single_rank()
-            self.sequencer.finish()
-            return results
-        except Exception:
-            self.sequencer.abandon()
+            return self.run_ranks()
+        except convoy_native.GroupBroken as error:
+            # The host does not wait for the GPU, so an all-reduce may be the first to learn that
+            # one of the script's kernels has failed. Repeating the step would not help.
+            if DEVICE_ASSERT in str(error):
+                raise RuntimeError(f"CUDA error: {DEVICE_ASSERT}") from error
             raise
         finally:
             outside.activate()
@@ -75,6 +78,15 @@ class Lockstep:
                 rank.lockstep = None
             # Drop the exception, whose traceback would keep the step's tensors alive.
             self.failure = None
+
+    def run_ranks(self) -> list[Any]:
+        try:
+            results = self.run_threads() if self.threads else self.run_single_rank()
+            self.sequencer.finish()
+        except Exception:
+            self.sequencer.abandon()
+            raise
+        return results
 
     def run_single_rank(self) -> list[Any]:
         self.last_rank.activate()
