@@ -10,7 +10,7 @@ from pathlib import Path
 import convoy_native
 import pytest
 import torch
-from convoy_worker.distributed import buckets
+from convoy_worker.distributed import buckets, sequencer
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank import Rank
 from support.groups import Exchange, Group, ScriptFailed
@@ -222,3 +222,22 @@ def test_device_side_assertion_that_an_all_reduce_finds_is_the_scripts_error(pro
     monkeypatch.setattr(Exchange, "submit", submit)
     with pytest.raises(ScriptFailed, match="probably out of range"):
         Group(write(project)).train(1)
+
+
+def test_host_waits_for_its_gpu_before_the_slots_run_out(project, monkeypatch):
+    """A wait for a slot would count the GPU's own work as a wait for other workers."""
+    submit = Exchange.submit
+    in_flight = []
+
+    def limited_submit(exchange, tensor, is_max):
+        in_flight.append(tensor)
+        assert len(in_flight) <= 4
+        submit(exchange, tensor, is_max)
+
+    monkeypatch.setattr(buckets, "bucket_class", lambda device: buckets.GpuBucket)
+    monkeypatch.setattr(Peers, "runs_ahead", True)
+    monkeypatch.setattr(sequencer, "MAX_IN_FLIGHT", 4)
+    monkeypatch.setattr(Exchange, "submit", limited_submit)
+    monkeypatch.setattr(Exchange, "wait", lambda _: in_flight.clear())
+    monkeypatch.setattr(Exchange, "confirm", lambda _: in_flight.clear())
+    Group(write(project), workers=2).train(2)

@@ -47,6 +47,11 @@ DISAGREEMENT_CURES = (
     ),
 )
 HOST_HEADER = standalone_reduction(CPU)
+# As in `exchange.rs`. Beyond this, `submit` waits, and counts the time that the worker's own GPU
+# still computes as a wait for other workers. That would hide a slow or hung GPU.
+MAX_IN_FLIGHT = 512
+# A call submits at most a header and a payload before it waits.
+MAX_REDUCTIONS_PER_CALL = 2
 
 
 class Unchecked(NamedTuple):
@@ -68,6 +73,8 @@ class Sequencer:
         # The calls of this step, which become the next plan.
         self.made: list[PlannedCall] = []
         self.unchecked: list[Unchecked] = []
+        # The all-reduces of headers and of `GpuCall`s since the latest `check_headers`.
+        self.in_flight = 0
         # On a CPU, a non-blocking collective is performed at the next call, so that its header is
         # reduced while the rank computes.
         self.deferred: Callable[[], Any] | None = None
@@ -81,6 +88,8 @@ class Sequencer:
             deferred = self.deferred
             self.deferred = None
             deferred()
+        if self.in_flight + MAX_REDUCTIONS_PER_CALL > MAX_IN_FLIGHT:
+            self.check_headers()
         planned = self.remaining.popleft() if self.remaining else None
         if planned and planned.signature == call.signature:
             self.made.append(planned)
@@ -165,9 +174,11 @@ class Sequencer:
         if not is_planned:
             self.check_headers()
         call.perform_on_gpu(contributing(calls), magnitudes, self.peers)
+        self.in_flight += 1
 
     def submit(self, header: Header, calls: list[Call]) -> None:
         self.peers.submit(header.buffer, header.operation)
+        self.in_flight += 1
         # A shadow (a spare worker's copy of rank 0) has no description, as that would be added to
         # rank 0's.
         descriptions = {call.rank.index: describe(call) for call in contributing(calls)}
@@ -177,6 +188,7 @@ class Sequencer:
         """Waits for all submitted all-reduces, and raises if the workers made different calls."""
         unchecked = self.unchecked
         self.unchecked = []
+        self.in_flight = 0
         headers = [header for header, _ in unchecked]
         # Wait for the GPU before the all-reduces, so that its own work does not count as a wait for
         # other workers.
