@@ -34,3 +34,18 @@ def factor(state, batch, progress):
     return 1"""
     Group(project.linear(code)).train(1)
     assert SIGNATURES[call] in log.read_text().splitlines()
+
+
+def test_tensors_sent_in_rows_give_each_rank_its_own_part(project):
+    code = """
+def factor(state, batch, progress):
+    rank = dist.get_rank()
+    own = torch.arange(8.0).view(4, 2)[rank]
+    total = torch.zeros(2)
+    dist.reduce_scatter_tensor(total, torch.arange(8.0))
+    assert torch.equal(total, 4 * own)
+    parts = torch.zeros(8)
+    dist.all_to_all_single(parts, torch.arange(8.0) + 10 * rank)
+    assert torch.equal(parts, torch.cat([own + 10 * sender for sender in range(4)]))
+    return 1"""
+    Group(project.linear(code), workers=2).train(2)
