@@ -235,6 +235,19 @@ fn pause_after_epoch_pauses_the_job_on_all_nodes_even_if_one_could_leave() {
     assert_eq!(summary["epochs"], 1, "{summary:#}");
 }
 
+#[test]
+fn pause_after_epoch_on_one_node_pauses_all_at_that_epoch() {
+    let Some(hosts) = Hosts::new(2, ENDLESS_EPOCHS) else {
+        return;
+    };
+    let line = format!("{RUN} --nnodes 2");
+    let other = hosts.start(1, 1, &line);
+    let pausing = hosts.start(2, 1, &format!("{line} --pause-after-epoch 1"));
+    for text in [expect_exit(pausing, 0), other.wait().text] {
+        assert!(text.contains("continue after step 10 "), "{text}");
+    }
+}
+
 struct BestLink<'a> {
     node: &'a str,
     partner: &'a str,

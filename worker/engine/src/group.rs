@@ -93,6 +93,8 @@ impl GroupVersion {
     pub const PIPELINED_RANKS: Self = Self(8);
     /// Scripts without ranks give frozen parameters buckets of their own, and don't reduce them.
     pub const FROZEN_BUCKETS: Self = Self(8);
+    /// Each generation begins by agreeing on the epoch of `--pause-after-epoch`.
+    pub const PLANNED_PAUSES: Self = Self(8);
     pub const NEWEST: Self = Self::PIPELINED_RANKS;
 }
 

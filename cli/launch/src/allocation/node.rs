@@ -46,7 +46,7 @@ pub struct NodePaths<'a> {
     pub environment: Option<&'a str>,
     /// Replaces `checkpoints.every_minutes`. All nodes must have the same value.
     pub checkpoint_minutes: Option<f64>,
-    /// The epoch after which the workers wait for a pause. All nodes must have the same value.
+    /// The epoch after which the workers wait for a pause. The earliest of all nodes counts.
     pub pause_epoch: Option<u32>,
     pub logs: PathBuf,
     pub replicas: ReplicaFolders,

@@ -157,11 +157,8 @@ fn propose(
     let setup = preflight::inspect(options, spec_file, None)?;
     // Code and file contents are compared only if the nodes may share no disk.
     let code = setup.code.as_ref().filter(|_| launch.has_endpoint());
-    // All workers must wait for a pause at the same step.
-    let pause_epoch = setup.pause.map_or(0, |pause| pause.epoch);
-    let work = format!("{pause_epoch} {}", setup.spec_json);
     let proposal = JoinProposal {
-        work_hash: blake3::hash(work.as_bytes()).to_string(),
+        work_hash: blake3::hash(setup.spec_json.as_bytes()).to_string(),
         history: origin::previous_runs(options, launch, &setup)?,
         data_hash: data_digest::digest(&setup, launch.has_endpoint())?,
         code_hash: code.map(CodeFiles::modules_digest).transpose()?,

@@ -3,14 +3,15 @@
 //! They wait before the next step, until the command has seen their position and paused the job.
 //! That is a planned switch like any other, so it saves the state at exactly this position.
 //!
-//! **Invariant:** all members have the same epoch. The rendezvous of a run refuses other nodes.
+//! **Invariant:** all members of a group wait at the same epoch, and the command of one of them
+//! pauses the job there. The nodes of a run may have been given different epochs, or none.
 
 use std::time::Duration;
 
 use convoy_common::goodput::Activity;
 use convoy_common::ids::EpochIndex;
 use convoy_common::timeline::PAUSE_EPOCH_VARIABLE;
-use convoy_engine::EngineError;
+use convoy_engine::{EngineError, GroupVersion};
 use convoy_membership::{DueCheckpoint, all_ready_to_switch};
 
 use super::EventSender;
@@ -19,20 +20,13 @@ use super::training::Training;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PlannedPause {
     /// The number of completed epochs at the pause; `None` if there is no pause.
     epochs: Option<u32>,
 }
 
 impl PlannedPause {
-    pub(super) fn for_this_launch() -> Self {
-        let text = std::env::var(PAUSE_EPOCH_VARIABLE).unwrap_or_default();
-        Self {
-            epochs: text.parse().ok(),
-        }
-    }
-
     /// Whether no step may follow this number of `completed` epochs.
     pub(super) fn is_reached(self, completed: EpochIndex) -> bool {
         self.epochs.is_some_and(|epochs| completed.0 >= epochs)
@@ -49,6 +43,26 @@ impl PlannedPause {
 }
 
 impl Training {
+    /// The earliest pause that the command of any member has asked for.
+    pub(super) fn agree_on_pause(
+        &mut self,
+        group: &JoinedGroup,
+    ) -> Result<PlannedPause, EngineError> {
+        if group.version < GroupVersion::PLANNED_PAUSES {
+            return Ok(PlannedPause::default());
+        }
+        let text = std::env::var(PAUSE_EPOCH_VARIABLE).unwrap_or_default();
+        let own: Option<u32> = text.parse().ok();
+        // Each member fills its own entry, with a negative number for no pause.
+        let mut entries = vec![0; group.ring.world() as usize];
+        entries[group.ring.rank().0 as usize] = own.map_or(-1, i64::from);
+        let entries = self.with_group(group, |_, group| (group.sum)(entries))?;
+        let requested = entries.into_iter().map(u32::try_from);
+        Ok(PlannedPause {
+            epochs: requested.filter_map(Result::ok).min(),
+        })
+    }
+
     /// Returns once all members are ready to switch. If another group follows, it waits in turn.
     pub(super) fn wait_for_pause(
         &mut self,

@@ -30,7 +30,6 @@ use super::liveness::Liveness;
 use super::load::LoadedJob;
 use super::loss_file::{LossFile, StepRecord};
 use super::next_group::{GroupBuilder, PreparedSwitch};
-use super::planned_pause::PlannedPause;
 use super::progress::{CompletedWork, Progress};
 use super::stopwatch::Stopwatch;
 use super::{Event, EventSender};
@@ -98,7 +97,6 @@ pub(super) struct Training {
     pub(super) curves: CurveWriter,
     pub(super) loss_file: LossFile,
     pub(super) data_waits: DataWaits,
-    pause: PlannedPause,
     /// The data shards whose batches the engine is loading.
     prefetched_shards: Option<Vec<ShardIndex>>,
     /// Set once all members have armed the switch, which then happens before the next step.
@@ -133,7 +131,6 @@ impl Training {
             curves,
             loss_file,
             data_waits: DataWaits::default(),
-            pause: PlannedPause::for_this_launch(),
             prefetched_shards: None,
             switch: None,
         }
@@ -198,6 +195,7 @@ impl Training {
         if let WorkerTask::Save(due) = self.agenda.next_task(None) {
             self.save(due, group, sender)?;
         }
+        let pause = self.agree_on_pause(group)?;
         self.wait_for_store(group)?;
         loop {
             let successor = self.switch.as_ref().map(PreparedSwitch::successor);
@@ -205,11 +203,11 @@ impl Training {
             self.allow_postponing(task, group);
             self.liveness.start_task(self.agenda.position());
             match task {
-                WorkerTask::Step { epoch } if self.pause.is_reached(epoch) => {
+                WorkerTask::Step { epoch } if pause.is_reached(epoch) => {
                     self.wait_for_pause(group, sender)?;
                 }
                 WorkerTask::Step { epoch } => self.step(epoch, group, sender)?,
-                WorkerTask::Save(due) => self.save(self.pause.require(due), group, sender)?,
+                WorkerTask::Save(due) => self.save(pause.require(due), group, sender)?,
                 WorkerTask::Evaluate { epoch } => self.evaluate(epoch, group, sender)?,
                 WorkerTask::Switch => return Ok(self.switch.take()),
                 WorkerTask::Done => return Ok(None),
