@@ -29,6 +29,7 @@ from convoy_worker.loss.collectives import CollectiveCheck, join_world_of_one
 from convoy_worker.loss.gradients import GradientSums
 from convoy_worker.loss.state import State
 from convoy_worker.process.errors import explaining_sizes
+from convoy_worker.process.heap import Heap
 from convoy_worker.state.optimization import Optimization
 from convoy_worker.tensors.packing import Tensors
 from convoy_worker.training.logged_values import ShardValues, read_with_values
@@ -71,6 +72,7 @@ class LossReplica(Replica):
         plain = uncompiled(self.model)
         self.buffers = Buffers(plain, self.device)
         self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
+        self.heap = Heap()
         self.gradients = GradientSums(self.optimization.trained, self.device, self.is_bitwise)
         self.state = State(
             plain,
@@ -123,6 +125,7 @@ class LossReplica(Replica):
 
     def begin_run(self, scales: list[float], limit: float, idle_buckets: list[int]) -> None:
         """Resets the sums and the results. `GradientSums.begin` explains the arguments."""
+        self.heap.set_retaining(self.device.type == "cpu")
         self.gradients.begin(scales, limit, idle_buckets)
         self.buffers.begin()
         self.losses: list[Tensor] = []

@@ -1,8 +1,7 @@
 """Tunes glibc's malloc to keep the memory that one training step frees for the next step.
 
-With `python.ranks`, a step frees its gradients last, which empties the top of the heap. By default,
-glibc returns that memory to the kernel, and the next step then spends a tenth of its time on page
-faults.
+A step frees its activations and gradients, which empties the top of the heap. By default, glibc
+returns that memory to the kernel, and the next step then spends a tenth of its time on page faults.
 """
 
 import ctypes
