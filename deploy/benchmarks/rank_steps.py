@@ -12,7 +12,6 @@ import math
 import os
 import random
 import shutil
-import signal
 import socket
 import statistics
 import subprocess
@@ -113,14 +112,22 @@ def start_job(command: list[str], arguments: argparse.Namespace) -> Iterator[soc
         with (project / f"{arguments.example}.py").open("a") as script:
             script.write(code)
         environment = os.environ | {"OMP_NUM_THREADS": "1", "GLOO_SOCKET_IFNAME": "lo"}
-        job = subprocess.Popen(command, cwd=project, env=environment, stdout=subprocess.DEVNULL)
+        log = Path(folder, "log")
+        with log.open("w") as output:
+            job = subprocess.Popen(
+                command, cwd=project, env=environment, stdout=output, stderr=output
+            )
         try:
             connection, _ = listener.accept()
             with connection:
                 connection.settimeout(TIMEOUT_S)
                 yield connection
+        except BaseException:
+            job.terminate()
+            print(log.read_text(), file=sys.stderr)
+            raise
         finally:
-            job.send_signal(signal.SIGINT)
+            # Without the connection, the job runs its last steps and ends.
             job.wait()
 
 
@@ -130,7 +137,7 @@ def step_seconds(connection: socket.socket) -> float:
     with connection.makefile() as answers:
         answer = answers.readline()
     if not answer:
-        sys.exit("a job has ended before its last turn; see its errors above")
+        sys.exit("a job has ended before its last turn; see its output above")
     return float(answer)
 
 
