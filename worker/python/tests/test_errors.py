@@ -64,12 +64,12 @@ Script.check_functions = None"""
 def test_exception_in_a_replaced_function_names_both_the_line_and_convoy(project):
     code = """
 def step(state, batch, progress):
-    torch.distributed.all_gather_into_tensor(torch.zeros(3), torch.zeros(2))"""
+    torch.distributed.all_reduce(torch.zeros(2), torch.distributed.ReduceOp.BAND)"""
     assert_contains(
         project.linear(code).error(),
         EXCEPTION_MARKER,
         "At train.py:",
-        "in step: torch.distributed.all_gather_into_tensor(",
+        "in step: torch.distributed.all_reduce(",
         "check its arguments",
         BUG,
     )
