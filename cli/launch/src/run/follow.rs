@@ -133,6 +133,7 @@ impl<'a> JobFollower<'a> {
                 Event::Interrupted(interrupt) if self.stop.is_none() => {
                     self.request_stop(interrupt).await;
                 }
+                Event::Interrupted(interrupt) if self.hurry_stop(interrupt) => {}
                 // A second interrupt, or a graceful stop that took too long.
                 Event::Interrupted(_) | Event::StopTimedOut => {
                     if let Some(stop) = self.stop {
@@ -144,6 +145,10 @@ impl<'a> JobFollower<'a> {
                 return self.into_result(outcome, reason);
             }
         }
+    }
+
+    fn hurry_stop(&mut self, interrupt: Interrupt) -> bool {
+        self.stop.as_mut().is_some_and(|stop| stop.hurry(interrupt))
     }
 
     async fn pause_if_due(&mut self) {
@@ -212,7 +217,9 @@ impl<'a> JobFollower<'a> {
 
     async fn next_event(&mut self) -> Event {
         let deadline = self.stop.map(|stop| stop.deadline);
-        let is_saving = self.stop.is_some() && self.host.agent().is_some();
+        // A stop that can take long must see every interrupt, so that it can hurry.
+        let is_hurried = self.stop.is_some_and(|stop| !stop.can_take_long);
+        let is_saving = is_hurried && self.host.agent().is_some();
         tokio::select! {
             // Prefer job updates: if the job has ended, that explains the agent's exit.
             biased;
@@ -272,6 +279,7 @@ impl<'a> JobFollower<'a> {
             deadline,
             outcome,
             scope: stop_result.unwrap_or(StopScope::Job),
+            can_take_long: interrupt == Interrupt::Planned,
         });
     }
 

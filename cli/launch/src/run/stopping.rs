@@ -27,9 +27,23 @@ pub(super) struct PendingStop {
     /// `Cancelled` or `Interrupted`.
     pub(super) outcome: Outcome,
     pub(super) scope: StopScope,
+    /// Whether this is a planned stop whose deadline no other interrupt has shortened.
+    pub(super) can_take_long: bool,
 }
 
 impl PendingStop {
+    /// Shortens a planned stop, if `interrupt` only asks for the save that is under way. Returns
+    /// false if it asks for more.
+    pub(super) fn hurry(&mut self, interrupt: Interrupt) -> bool {
+        let asks_to_save = matches!(interrupt, Interrupt::Terminate | Interrupt::SpotNotice);
+        if !(self.can_take_long && asks_to_save) {
+            return false;
+        }
+        self.can_take_long = false;
+        self.deadline = self.deadline.min(Instant::now() + stop_timeout(interrupt));
+        true
+    }
+
     /// Whether all workers of an interrupted job have exited. A cancellation shows in the job's
     /// state instead.
     pub(super) fn is_done(&self, view: &v1::JobView) -> bool {
@@ -65,4 +79,25 @@ pub(super) async fn next_interrupt(interrupts: &mut Interrupts, is_saving: bool)
         return interrupts.next_while_saving().await;
     }
     interrupts.next().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_sigterm_shortens_a_planned_stop_and_the_second_ends_it() {
+        let planned_deadline = Instant::now() + stop_timeout(Interrupt::Planned);
+        let mut stop = PendingStop {
+            interrupt: Interrupt::Planned,
+            deadline: planned_deadline,
+            outcome: Outcome::Interrupted,
+            scope: StopScope::Job,
+            can_take_long: true,
+        };
+        assert!(!stop.hurry(Interrupt::Keyboard));
+        assert!(stop.hurry(Interrupt::Terminate));
+        assert!(stop.deadline < planned_deadline);
+        assert!(!stop.hurry(Interrupt::Terminate));
+    }
 }

@@ -196,7 +196,10 @@ impl Training {
             self.save(due, group, sender)?;
         }
         let pause = self.agree_on_pause(group)?;
-        self.wait_for_store(group)?;
+        let next = self.agenda.next_task(None);
+        if !matches!(next, WorkerTask::Step { epoch } if pause.is_reached(epoch)) {
+            self.wait_for_store(group)?;
+        }
         loop {
             let successor = self.switch.as_ref().map(PreparedSwitch::successor);
             let task = self.next_task(successor, group);
