@@ -120,7 +120,7 @@ pub(crate) struct WorkerNeeds<'a> {
     /// The device files of the GPUs that the worker may open.
     pub(crate) gpus: &'a [PathBuf],
     /// Whether `gpus` includes the GPUs of the job's other workers or ranks on this node.
-    pub(crate) has_all_gpus: bool,
+    pub(crate) can_open_peers: bool,
     pub(crate) limits: WorkerLimits,
 }
 
@@ -226,7 +226,7 @@ impl Sandboxes {
             }
         }
         if !needs.gpus.is_empty() {
-            add_nccl_settings(&mut environment, needs.has_all_gpus);
+            add_nccl_settings(&mut environment, needs.can_open_peers);
         }
         if let Some(python) = needs.python {
             environment.insert("PYTHONUSERBASE".to_owned(), python.user_base.clone().into());
@@ -252,10 +252,10 @@ fn add_own_variables(environment: &mut BTreeMap<String, OsString>, command: &Com
 /// Adds the settings of NCCL's configuration files, which the sandbox can't read. Unless the worker
 /// may open its peers' GPUs, also disables the NCCL features that need them. Variables that are
 /// already in `environment` take precedence.
-fn add_nccl_settings(environment: &mut BTreeMap<String, OsString>, has_all_gpus: bool) {
+fn add_nccl_settings(environment: &mut BTreeMap<String, OsString>, can_open_peers: bool) {
     let mut settings = nccl::file_settings();
     settings.retain(|name, _| is_library_setting(name));
-    if !has_all_gpus {
+    if !can_open_peers {
         for (name, value) in nccl::WITHOUT_PEER_ACCESS {
             let entry = settings.entry(name.to_owned());
             entry.or_insert_with(|| value.to_owned());

@@ -22,6 +22,9 @@ use crate::gpus::{DEVICE_ORDER, VISIBLE_DEVICES};
 /// Missing where GPUs have no device files, as under WSL.
 const CONTROL_FILE: &str = "/dev/nvidiactl";
 
+/// For programs that pass the GPUs on to another view of the devices, such as a container's.
+const UUIDS_VARIABLE: &str = "CONVOY_GPU_UUIDS";
+
 /// The variables that select the GPUs which the agent has given this process.
 pub(super) fn variables() -> Environment {
     let Ok(uuids) = env::var(VISIBLE_DEVICES) else {
@@ -29,10 +32,11 @@ pub(super) fn variables() -> Environment {
     };
     let indexes = uuids.starts_with("GPU-").then(numbered_gpus).flatten();
     let indexes = indexes.and_then(|numbered| indexes_of(&uuids, &numbered));
-    let pairs = match &indexes {
+    let mut pairs = match &indexes {
         Some(indexes) => vec![(VISIBLE_DEVICES, indexes.as_str()), DEVICE_ORDER],
         None => vec![(VISIBLE_DEVICES, uuids.as_str())],
     };
+    pairs.push((UUIDS_VARIABLE, &uuids));
     let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
     pairs.into_iter().map(owned).collect()
 }
@@ -74,7 +78,8 @@ fn can_open(device: &Device<'_>) -> Option<bool> {
         return Some(true);
     }
     let path = format!("/dev/nvidia{}", device.minor_number().ok()?);
-    match File::open(path) {
+    // CUDA opens a GPU for writing too.
+    match File::options().read(true).write(true).open(path) {
         Ok(_) => Some(true),
         Err(error) => matches!(error.kind(), NotFound | PermissionDenied).then_some(false),
     }

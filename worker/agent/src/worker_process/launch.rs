@@ -153,7 +153,7 @@ pub(super) async fn launch(
             outputs: &outputs,
             data: folders.spec.data_locations(),
             gpus: &device_files(context, &resources),
-            has_all_gpus: resources.admission.has_all_gpus || host.is_some(),
+            can_open_peers: resources.admission.has_all_gpus || host.is_some(),
             limits,
         };
         let prepared = sandboxes.prepare(context, &needs);
