@@ -26,7 +26,8 @@ pub struct PythonSpec {
     #[garde(custom(file_path))]
     pub script: PathBuf,
     /// Which rules apply to the script. Edition 2, which `convoy new` writes, refuses what would
-    /// silently change results; edition 1 only warns.
+    /// silently change results, where edition 1 mostly warns. It also connects Accelerate and
+    /// Fabric to the ranks.
     #[serde(default = "first_edition", skip_serializing_if = "is_first_edition")]
     #[schemars(!skip_serializing_if)]
     #[garde(range(min = FIRST_EDITION, max = PythonSpec::NEWEST_EDITION))]
