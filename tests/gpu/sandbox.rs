@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use crate::gpus::skip_on_real_gpus;
 
-/// Gives the host a `/dev` with empty files for four GPUs, which the stand-in never opens.
+/// Gives the host a `/dev` with null devices for four GPUs, which the stand-in never opens.
 const START: &str = "mkdir -p dev/shm; mount -t tmpfs none dev/shm
     for name in null zero random urandom; do touch dev/$name; mount --bind /dev/$name dev/$name; done
-    touch dev/nvidiactl dev/nvidia0 dev/nvidia1 dev/nvidia2 dev/nvidia3
+    for name in ctl 0 1 2 3; do touch dev/nvidia$name; mount --bind /dev/null dev/nvidia$name; done
     mount --rbind dev /dev; exec \"$@\"";
 
 /// In a sandbox, the ranks of the stand-in's NCCL meet in their job's temporary folder.
