@@ -79,7 +79,7 @@ class ShardGroup(ProcessGroup):
         return deliver(one_for_each_rank("all_gather", outputs[0]), parts)
 
     def _allgather_base(self, output: Tensor, tensor: Tensor, opts: Any = None) -> Any:
-        return deliver([output], [Gather("all_gather", tensor).send()])
+        return deliver([output], [Gather(called_name("all_gather"), tensor).send()])
 
     def allgather_into_tensor_coalesced(
         self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None
