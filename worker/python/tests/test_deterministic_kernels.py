@@ -3,6 +3,7 @@ after they have computed the expected values with its own kernels.
 """
 
 import functools
+import importlib.util
 import itertools
 import math
 import runpy
@@ -294,6 +295,7 @@ def test_only_bitwise_jobs_on_gpus_get_the_kernels(device, reproducibility, repl
             assert (old != new) == (key in replaced)
 
 
+@pytest.mark.skipif(not importlib.util.find_spec("scipy"), reason="their losses need SciPy")
 @pytest.mark.parametrize("detector", ["rt_detr", "deformable_detr", "mask2former"])
 def test_long_detector_has_the_same_gradients(transformers, detector):
     script = runpy.run_path(ROOT / "tests/gpu/script_operators.py")

@@ -1,5 +1,6 @@
 """Loops with Accelerate or Fabric mean what they do under torchrun, and survive kills."""
 
+import importlib.metadata
 import json
 import os
 import subprocess
@@ -196,7 +197,13 @@ def test_fork_gives_its_learning_rate_to_a_prepared_scheduler(project, accelerat
     assert float(Path("data/rate").read_text()) == pytest.approx(0.5 * 0.98**6)
 
 
-@pytest.mark.parametrize("library", ONE_PROCESS)
+OLD_ACCELERATE = pytest.mark.skipif(
+    importlib.metadata.version("accelerate").startswith("1.5."),
+    reason="this Accelerate finds all ranks by itself",
+)
+
+
+@pytest.mark.parametrize("library", [pytest.param("accelerate", marks=OLD_ACCELERATE), "fabric"])
 def test_long_library_keeps_its_one_process_in_edition_1(project, accelerate, lightning, library):
     write(project, library, OWN_DDP.format(ONE_PROCESS[library])).set(python={"edition": 1})
     assert_contains(Group(project).train(2).warnings(), "sees one process", "python.edition = 2")

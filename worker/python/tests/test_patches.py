@@ -21,7 +21,8 @@ def test_long_every_patch_finds_its_targets(lightning, transformers):
     for patch in PATCHES:
         for module in patch.modules:
             importlib.import_module(module)
-        assert patch.values(), patch
+        is_absent = patch is patches.FABRIC_BACKWARD and lightning.__version__.startswith("2.1.")
+        assert patch.values() or is_absent, patch
 
 
 def test_no_other_module_changes_a_library():

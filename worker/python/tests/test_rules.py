@@ -134,6 +134,7 @@ def factor(model, progress):
     assert ("model.lowest starts" in warnings) == is_named
 
 
+@pytest.mark.skipif(not hasattr(torch.jit, "script"), reason="this torch has no TorchScript")
 def test_torchscript_may_be_part_of_the_loss_and_of_the_model(project):
     code = """
 @torch.jit.script

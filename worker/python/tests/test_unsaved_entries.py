@@ -1,5 +1,7 @@
 """With ranks, a step must not change an entry of the state that can't be saved."""
 
+import sys
+
 import pytest
 from support.groups import Group, ScriptFailed, assert_kills_change_nothing
 from support.projects import assert_contains
@@ -188,7 +190,16 @@ def error_at_first_use(project):
     return str(failure.value)
 
 
-@pytest.mark.parametrize("case", ITERATORS)
+HIDDEN_POSITION = pytest.mark.skipif(
+    sys.version_info >= (3, 15), reason="a loop over a list has no iterator object"
+)
+ITERATOR_CASES = [
+    pytest.param(case, marks=HIDDEN_POSITION if case == "started generator" else ())
+    for case in ITERATORS
+]
+
+
+@pytest.mark.parametrize("case", ITERATOR_CASES)
 def test_iterator_is_refused_in_the_step_that_first_advances_it(project, case):
     name, code = ITERATORS[case]
     error = error_at_first_use(write(project, code, edition=1))
