@@ -129,7 +129,9 @@ class Slurm(unittest.TestCase):
         )
 
     def test_requeued_job_continues_on_fewer_nodes_and_ends_with_the_weights_of_one_machine(self):
-        job, log = self.submit(EPOCHS, documented("sbatch "))
+        # The other nodes train on until Slurm notices the lost one, and must not finish by then.
+        epochs = 4 * EPOCHS
+        job, log = self.submit(epochs, documented("sbatch "))
         wait_for_epoch(log, 2)
         # As a preemption does.
         run(f"scontrol requeue {job}")
@@ -142,7 +144,8 @@ class Slurm(unittest.TestCase):
             lambda: "JobState=COMPLETED" in run(f"scontrol show job {job}"),
             log.read_text,
         )
-        self.assertEqual(weights(self.path / "summary.json"), self.reference(), log.read_text())
+        reference = sandbox.reference_weights(epochs)
+        self.assertEqual(weights(self.path / "summary.json"), reference, log.read_text())
         self.assertEqual(
             log.read_text().count("exactly once: each of 2,400 samples in each of"),
             1,
