@@ -58,6 +58,10 @@ class Member(NamedTuple):
 
 @dataclass
 class BucketBase:
+    """Each subclass has `assign`, which sets the gradients of one rank's parameters to the means.
+    It leaves a member alone if that had no gradient on any rank.
+    """
+
     # In the order of the parameters, which is the reverse of their order in `sums`.
     members: list[Member]
     length: int
@@ -76,12 +80,6 @@ class BucketBase:
 
     def gradients_of(self, parameters: list[Tensor]) -> Gradients:
         return [parameters[member.parameter_index].grad for member in self.members]
-
-    def assign(self, parameters: list[Tensor]) -> None:
-        """Sets the gradients of one rank's `parameters` to the means. A member that had no gradient
-        on any rank is left alone.
-        """
-        raise NotImplementedError
 
 
 class HostBucket(BucketBase):

@@ -120,7 +120,7 @@ class Normalize(torch.autograd.Function):
     @torch.autograd.function.once_differentiable
     def backward(context: Any, gradient: Tensor) -> tuple[Tensor | None, ...]:
         features, weight, mean, variance, count = context.saved_tensors
-        needs_features, needs_weight, needs_bias = context.needs_input_grad[:3]
+        needs_features = context.needs_input_grad[0]
         inverse_deviation = (variance + context.eps).rsqrt()
         # First compute the gradients as if the mean and variance were constants.
         for_features, for_weight, for_bias = torch.ops.aten.native_batch_norm_backward(
@@ -147,15 +147,7 @@ class Normalize(torch.autograd.Function):
             slope = -factor * inverse_deviation * mean_for_weight
             for_features.addcmul_(features - mean.view(shape), slope.view(shape))
             for_features.sub_((factor * mean_for_bias).view(shape))
-        return (
-            for_features if needs_features else None,
-            for_weight if needs_weight else None,
-            for_bias if needs_bias else None,
-            None,
-            None,
-            None,
-            None,
-        )
+        return input_gradients(context, for_features, for_weight, for_bias)
 
 
 class FusedNormalize(torch.autograd.Function):
@@ -186,7 +178,7 @@ class FusedNormalize(torch.autograd.Function):
     @torch.autograd.function.once_differentiable
     def backward(context: Any, gradient: Tensor) -> tuple[Tensor | None, ...]:
         features, weight, mean, inverse_deviation, count = context.saved_tensors
-        needs_features, needs_weight, needs_bias = context.needs_input_grad[:3]
+        needs_features = context.needs_input_grad[0]
         operands = (dense(gradient), features, mean, inverse_deviation, weight)
         if features.numel():
             reduced = torch.batch_norm_backward_reduce(*operands, True, True, True)
@@ -205,12 +197,20 @@ class FusedNormalize(torch.autograd.Function):
                 for_features = torch.batch_norm_backward_elemt(*operands, means[0], means[1], one)
             else:
                 for_features = torch.empty_like(features)
-        return (
-            for_features,
-            for_weight if needs_weight else None,
-            for_bias if needs_bias else None,
-            None,
-            None,
-            None,
-            None,
-        )
+        return input_gradients(context, for_features, for_weight, for_bias)
+
+
+def input_gradients(
+    context: Any, for_features: Tensor | None, for_weight: Tensor, for_bias: Tensor
+) -> tuple[Tensor | None, ...]:
+    """The result of `backward`: an entry for each input of `forward`, None if it needs none."""
+    needs_features, needs_weight, needs_bias = context.needs_input_grad[:3]
+    return (
+        for_features if needs_features else None,
+        for_weight if needs_weight else None,
+        for_bias if needs_bias else None,
+        None,
+        None,
+        None,
+        None,
+    )
