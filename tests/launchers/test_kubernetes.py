@@ -16,7 +16,7 @@ from sandbox import ROOT, attempt, folder, run, start, weights, write_job
 
 # Long enough for all that a test does to it.
 CHART_EPOCHS = 200
-JOB_EPOCHS = 60
+JOB_EPOCHS = 240
 RECOVERY_EPOCHS = 40
 # The image has no CUDA, and comes from no registry.
 ON_CPUS = " --set agents.gpus=0,image.repository=convoy"
