@@ -161,6 +161,7 @@ class RankReplica(Replica):
 
     def train_without_peers(self) -> None:
         self.has_peers = False
+        self.script.is_trial = True
 
     def progress(self, step: int) -> RankProgress:
         return RankProgress(

@@ -5,8 +5,8 @@ A function's extra arguments are either *provided* by Convoy, such as `device`, 
 which the spec sets in `python.parameters`. `need` records a spec key for `convoy new` to write.
 
 For Lightning and Hugging Face scripts, an *adapter* supplies the functions instead. It adds them to
-`Script.functions` in `adapt`, and may replace the hooks of `set_default_hooks`. With
-`python.main` (`is_main`), such a script runs as `__main__` until it starts its Trainer.
+`Script.functions` in `adapt`, and may replace its `Hooks`. With `python.main` (`is_main`),
+such a script runs as `__main__` until it starts its Trainer.
 """
 
 import copy
@@ -36,7 +36,9 @@ from convoy_worker.script.contract import (
     contract_for,
     is_function,
 )
+from convoy_worker.script.hooks import Hooks
 from convoy_worker.script.importing import PORTING_CURE, import_script, trains_at_import
+from convoy_worker.script.refusals import Refusals
 from convoy_worker.script.takeover import starts_a_trainer
 from convoy_worker.script.terms import terms_for
 
@@ -44,7 +46,7 @@ from convoy_worker.script.terms import terms_for
 REQUIRED_FUNCTIONS = ("model", "setup", "dataset", "loss", "step", "optimizer", "sampler", "report")
 
 
-class Script:
+class Script(Hooks):
     def __init__(
         self,
         path: Path,
@@ -82,12 +84,19 @@ class Script:
         self.warn = warning_log.warn
         # The total number of steps in the job, which is set once the datasets are open.
         self.steps = 0
+        # Set with `steps`: the steps of one pass over the training data, and the samples of each
+        # data shard in the last of them.
+        self.steps_per_pass = 0
+        self.last_shard_sizes: list[int] = []
+        # Whether this is the check of `convoy new` or `convoy validate`. Set before its steps.
+        self.is_trial = False
         # Set by an adapter that has found a DataLoader for training.
         self.loader_batch_size: int | None = None
         # Library objects that the checks ignore: their attributes change, but are either saved or
         # don't affect results.
         self.ignored_objects: list[object] = []
-        self.set_default_hooks()
+        super().__init__(self.form)
+        self.refusals = Refusals(python.get("accept", []))
         self.arguments: list[str] = python.get("arguments", [])
         self.is_main: bool = python.get("main", False)
         arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
@@ -110,31 +119,6 @@ class Script:
         }
         self.check_parameters()
 
-    def set_default_hooks(self) -> None:
-        """*Hooks* are callbacks that an adapter or a replica may replace. Through them, the two
-        call each other without knowing each other's type.
-        """
-        # A spare worker, which has no samples in a step, calls this instead of `loss`. The
-        # Lightning adapter sets it, to advance its Trainer's step count.
-        self.skip_loss: Callable[[Any], None] = lambda _progress: None
-        # Set for a script without ranks. An adapter calls this with the name of a collective that
-        # it has replaced, to warn about it.
-        self.note_collective: Callable[[str], None] = lambda _name: None
-        # Takes a rank's state, and returns the first argument of `evaluate`.
-        self.select_evaluated: Callable[[dict[str, Any]], Any] = (
-            (lambda state: state) if self.form == "step" else (lambda state: state["model"])
-        )
-        # Set for a script with ranks. Returns the state of rank 0, which any worker can build.
-        self.state_of_rank_zero: Callable[[], dict[str, Any]] = dict
-        # Set by an adapter that saves attributes of the model. Returns their names, given a rank's
-        # state.
-        self.saved_attributes: Callable[[dict[str, Any]], set[str]] | None = None
-        # Set by an adapter whose `evaluate` returns raw outputs. Computes metrics from the outputs
-        # of all batches.
-        self.summarize_outputs: Callable[[list[Any]], dict[str, Any]] | None = None
-        # Set by an adapter. Writes the files that are needed besides the weights to use the model.
-        self.save_model_files: Callable[[Path], None] | None = None
-
     def find_functions(self) -> dict[str, Callable[..., Any]]:
         """The functions of the contract that the script itself defines."""
         names = set(self.contract)
@@ -151,11 +135,13 @@ class Script:
             need("python.main", True)
             raise trains_at_import(self.path, "or set python.main = true")
         if self.trainer_call:
-            self.warn(
-                Code.IGNORED_CODE,
-                f"Convoy takes over from the Trainer in {self.trainer_call.line}, and runs none "
-                "of the code after that call",
-            )
+            # In later editions, `convoy finish` runs that code.
+            if self.edition == 1:
+                self.warn(
+                    Code.IGNORED_CODE,
+                    f"Convoy takes over from the Trainer in {self.trainer_call.line}, and runs "
+                    "none of the code after that call",
+                )
         elif self.is_main:
             raise ScriptError(
                 f"{self.path.name} ended without calling train() or fit() of a Trainer",
@@ -193,6 +179,15 @@ class Script:
         if self.edition > 1:
             raise error
         self.warning_log.add(error)
+
+    def refuse_unless_accepted(self, name: str, what_changes: str, *hints: str) -> None:
+        """For a feature that changes the training, and that Convoy can't run. `name` is its entry
+        in `python.accept`. This returns, so the caller must go on without the feature.
+        """
+        if self.edition == 1:
+            self.warn(Code.CHANGED_TRAINING, what_changes, *hints)
+        else:
+            self.refusals.add(name, what_changes, hints)
 
     def defines(self, names: Iterable[str]) -> bool:
         """Whether the script has all these functions, whatever its spec says."""

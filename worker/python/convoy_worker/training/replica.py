@@ -201,6 +201,10 @@ class Replica(ABC):
         datasets.size_hint = size_hint
         self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
         self.steps = script.steps = steps
+        script.steps_per_pass = self.sample_counts()[0] // self.training["global_batch"]
+        script.last_shard_sizes = [
+            self.training["global_batch"] // self.data_shards
+        ] * self.data_shards
         roots = self.build_model()
         script.command_line.warn_if_unread(script.warn)
         self.evaluation = Evaluation(script, self.device)

@@ -1,0 +1,52 @@
+"""*Hooks* are callbacks of a `Script` that an adapter or a replica may replace. Through them, the
+two call each other without knowing each other's type.
+
+A rank's *state* is the dict of its model, its optimizer and the like that `setup()` returns.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+State = dict[str, Any]
+
+
+class Hooks:
+    def __init__(self, form: str) -> None:
+        # A spare worker, which has no samples in a step, calls this instead of `loss`. The
+        # Lightning adapter sets it, to advance its Trainer's step count.
+        self.skip_loss: Callable[[Any], None] = lambda _progress: None
+        # Set for a script without ranks. An adapter calls this with the name of a collective that
+        # it has replaced, to warn about it.
+        self.note_collective: Callable[[str], None] = lambda _name: None
+        # Takes a rank's state, and returns the first argument of `evaluate`.
+        self.select_evaluated: Callable[[State], Any] = (
+            (lambda state: state) if form == "step" else (lambda state: state["model"])
+        )
+        # Set for a script with ranks. Returns the state of rank 0, which any worker can build.
+        self.state_of_rank_zero: Callable[[], State] = dict
+        # Set by an adapter that saves attributes of the model. Returns their names, given a rank's
+        # state.
+        self.saved_attributes: Callable[[State], set[str]] | None = None
+        # Set by an adapter whose `evaluate` returns raw outputs. Computes metrics from the outputs
+        # of all batches.
+        self.summarize_outputs: Callable[[list[Any]], dict[str, Any]] | None = None
+        # Set by an adapter. Writes the files that are needed besides the weights to use the model.
+        self.save_model_files: Callable[[Path], None] | None = None
+
+        # The remaining hooks are for an adapter whose `step` runs the Trainer's own loop.
+
+        # Set if that loop validates, in which case Convoy loads no validation batches. Returns the
+        # metrics that the latest step has left in the saved state of rank 0, or None if that step
+        # did not validate.
+        self.step_metrics: Callable[[State], dict[str, float] | None] | None = None
+        # Runs a short validation, from which Convoy learns the names of the metrics at the start.
+        # The rank is alone, and is discarded afterwards.
+        self.sample_metrics: Callable[[State], dict[str, float]] = lambda _state: {}
+        # The number of samples of a whole validation.
+        self.step_validation_samples = 0
+        # Set for a script with ranks. An adapter calls this before each validation batch. It counts
+        # as progress, and the rest of the step counts as evaluation time.
+        self.note_validation_batch: Callable[[], None] = lambda: None
+        # Asked for each rank right after its step. If any says so, the job ends with that step.
+        self.wants_to_stop: Callable[[State], bool] = lambda _state: False

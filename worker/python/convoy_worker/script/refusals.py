@@ -1,0 +1,52 @@
+"""Collects the *refusals* of a script: features that change its training, and that Convoy can't
+run. A job with one trains only if its spec lists the feature's name in `python.accept`.
+
+The script check reports them and goes on, so that `convoy new` can still write a spec. A worker
+calls `enforce` once the script has loaded.
+"""
+
+import json
+
+from convoy_worker.process.errors import Code, ScriptError
+
+
+class Refusals:
+    def __init__(self, accepted: list[str]) -> None:
+        self.accepted = accepted
+        # What changes in the training, by the name of each feature that was found.
+        self.found: dict[str, list[str]] = {}
+        self.hints: list[str] = []
+        self.is_enforced = False
+
+    def add(self, name: str, what_changes: str, hints: tuple[str, ...]) -> None:
+        changes = self.found.setdefault(name, [])
+        if what_changes in changes:
+            return
+        changes.append(what_changes)
+        if name not in self.accepted:
+            self.hints += hints
+        if self.is_enforced:
+            self.enforce()
+
+    def enforce(self) -> None:
+        """Raises if a feature is not accepted. From now on, `add` does so too."""
+        self.is_enforced = True
+        if error := self.error():
+            raise error
+
+    def error(self) -> ScriptError | None:
+        """One error for all features that are not accepted."""
+        refused = [name for name in self.found if name not in self.accepted]
+        if not refused:
+            return None
+        names = json.dumps([*self.accepted, *refused])
+        error = ScriptError(
+            "the script would train differently under Convoy",
+            hint=[f"to train anyway, set python.accept = {names}", *dict.fromkeys(self.hints)],
+            code=Code.CHANGED_TRAINING,
+        )
+        error.causes = [change for name in refused for change in self.found[name]]
+        return error
+
+    def unused_names(self) -> list[str]:
+        return [name for name in self.accepted if name not in self.found]
