@@ -8,10 +8,12 @@ import types
 
 import pytest
 from convoy_worker import patches
+from convoy_worker.patches import takeover
 from convoy_worker.process.errors import NodeError
 from support.package import sources
 
-PATCHES = [value for value in vars(patches).values() if isinstance(value, patches.Patch)]
+DECLARED = vars(patches) | vars(takeover)
+PATCHES = [value for value in DECLARED.values() if isinstance(value, patches.Patch)]
 LIBRARY_NAMES = ("torch", "nn", "dist", "data", "transformers", "machinery", "os")
 # Assignments to these set documented options.
 OPTIONS = ("torch.backends.", "torch.utils.deterministic.")

@@ -12,7 +12,7 @@ import sys
 import types
 from importlib import machinery
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
@@ -42,6 +42,22 @@ def import_script(
     intercepted, and ends the import. `is_main` is the spec's `python.main`, which runs an
     unmodified Hugging Face or Lightning script up to that call.
     """
+    module, loader = create_module(path, argv, is_main)
+    takeover = Takeover(is_main, on_gpu, functools.partial(calling_line, path))
+
+    def check_step(*_hook_arguments: Any) -> None:
+        if not takeover.is_tuning:
+            reject_optimizer_step(path, module, is_main)
+
+    with register_optimizer_step_pre_hook(check_step), takeover.intercepting():
+        loader.exec_module(module)
+    return module, takeover.call
+
+
+def create_module(
+    path: Path, argv: list[str], is_main: bool
+) -> tuple[types.ModuleType, JobCodeLoader]:
+    """Prepares `sys` for the script. Returns its empty module, and the loader that executes it."""
     Job.script = path
     name = module_name(path, is_main)
     loader = JobCodeLoader(name, str(path))
@@ -52,12 +68,7 @@ def import_script(
     # The two folders may be the same, and the dict drops the duplicate.
     sys.path[:0] = dict.fromkeys([str(path.parent), str(code_folder(path))])
     module = sys.modules[name] = importlib.util.module_from_spec(spec)
-    takeover = Takeover(is_main, on_gpu, functools.partial(calling_line, path))
-    # Any optimizer step during the import is an error.
-    reject_step = functools.partial(reject_optimizer_step, path, module, is_main)
-    with register_optimizer_step_pre_hook(reject_step), takeover.intercepting():
-        loader.exec_module(module)
-    return module, takeover.call
+    return module, loader
 
 
 def module_name(script: Path, is_main: bool) -> str:
@@ -96,9 +107,7 @@ def redirect_to_code_folder(entry: str, script: Path) -> str:
     return str(code_folder(script) / absolute.relative_to(START_FOLDER))
 
 
-def reject_optimizer_step(
-    script: Path, module: types.ModuleType, is_main: bool, *_hook_arguments: Any
-) -> None:
+def reject_optimizer_step(script: Path, module: types.ModuleType, is_main: bool) -> NoReturn:
     if not is_main and is_plain_script(script, module):
         raise ScriptError(
             f"{script.name} trains while it is imported",

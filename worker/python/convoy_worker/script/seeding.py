@@ -113,6 +113,18 @@ class Seeder:
             restore()
 
 
+def save_global_generators() -> Callable[[], None]:
+    """Like `save_generator`, for the CPU generators of torch, `random` and NumPy."""
+    generators = [torch.default_generator, random, numpy_random]
+    restorers = [save_generator(generator) for generator in generators if generator]
+
+    def restore_all() -> None:
+        for restore in restorers:
+            restore()
+
+    return restore_all
+
+
 def reset_cudnn_dropout() -> None:
     """Makes cuDNN seed the dropout of recurrent layers again, as after any `set_state`."""
     save_generator(torch.cuda.default_generators[0])()

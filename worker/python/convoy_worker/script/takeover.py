@@ -1,41 +1,45 @@
-"""Intercepts a script's call that starts a Hugging Face or Lightning Trainer. The script is stopped
-at that call, and Convoy keeps the Trainer to run the training itself.
+"""Intercepts a script's call that starts a Hugging Face or Lightning Trainer. A worker stops the
+script at that call, and keeps the Trainer to run the training itself. The package `finishing` later
+starts the script again, and lets the same call return.
 """
 
 import ast
 import contextlib
 import functools
 import logging
-import sys
+import os
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from inspect import signature
 from typing import Any, NoReturn
 
-from convoy_worker import patches
 from convoy_worker.patches import Patch
+from convoy_worker.patches import takeover as patches
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.import_watch import ImportWatch
+from convoy_worker.process.job_code import Job
+from convoy_worker.script.hardware import on_device, options_of, without_hardware
+from convoy_worker.script.seeding import save_global_generators
 
 PATCHED_MODULES = (
     *patches.HUGGING_FACE_TRAINING.modules,
     *patches.HUGGING_FACE_DEVICE.modules,
+    *patches.HUGGING_FACE_TRACKERS.modules,
     *patches.LIGHTNING_TRAINING.modules,
+    *patches.LIGHTNING_RATE_FINDER.modules,
+    *patches.LIGHTNING_LOGGERS.modules,
+    *patches.LIGHTNING_CONFIG_FILE.modules,
 )
-# These override the arguments of Lightning's Trainer, which would otherwise reject hardware that
-# this worker lacks, or start processes of its own. `TrainerCall.options` keeps the script's values.
-LIGHTNING_HARDWARE = {
-    "accelerator": "cpu",
-    "devices": 1,
-    "num_nodes": 1,
-    "strategy": "auto",
-    "precision": None,
-    "sync_batchnorm": False,
-}
 # The names of the calls that start training, by package.
 STARTING_CALLS = {
-    "transformers": ("train",),
+    "transformers": ("train", "hyperparameter_search"),
     "lightning": ("fit", "LightningCLI"),
     "pytorch_lightning": ("fit", "LightningCLI"),
+}
+SEARCH_CURES = {
+    "hyperparameter_search": "call train() instead, and try the values with `convoy sweep`",
+    "scale_batch_size": "run it once without Convoy, and replace the call by its result",
 }
 
 
@@ -45,31 +49,43 @@ class TrainerCall:
     trainer: Any
     # The arguments of the intercepted call, by name.
     arguments: dict[str, Any]
-    # For Lightning: the arguments of the constructor that differ from their defaults.
+    # For Lightning: the arguments of the constructor that differ from their defaults. For Hugging
+    # Face: the script's values of the TrainingArguments that `hardware` has reset.
     options: dict[str, Any]
     # The location of the call, such as `train.py:12`.
     line: str
+    # Takes the generators of torch, `random` and NumPy back to their states at the call. Use it
+    # before each hook that may split the data, so that every process gets the same split.
+    restore_generators: Callable[[], None]
 
 
 class TakenOver(BaseException):
     """Unwinds the script. `except Exception` does not catch it."""
 
 
-class Takeover:
-    """Patches the Trainers while the script is imported.
+class Interception(ABC):
+    """Patches the Trainers while the script runs. A subclass decides what training does."""
 
-    The call that starts training is always intercepted, so that a script without `python.main`
-    (`is_main`) gets an error instead of training. The hardware is overridden only with `is_main`.
-    """
-
-    def __init__(self, is_main: bool, on_gpu: bool, calling_line: Callable[[], str]) -> None:
-        self.is_main = is_main
+    def __init__(self, on_gpu: bool, calling_line: Callable[[], str]) -> None:
         self.on_gpu = on_gpu
         self.calling_line = calling_line
-        # Set by the function that `stop_at` returns, when the script starts its Trainer.
+        # The first call that starts a Trainer.
         self.call: TrainerCall | None = None
+        # Whether `Tuner.lr_find` is running, whose `fit()` is not the training call.
+        self.is_tuning = False
+        self.is_stopped = False
+        # The reason for stopping the script, if it is an error.
+        self.error: BaseException | None = None
         # Removes the patches when `intercepting` ends.
         self.undo = contextlib.ExitStack()
+
+    @abstractmethod
+    def patch(self, module: str) -> None:
+        """Applies those patches that concern `module`."""
+
+    @abstractmethod
+    def train(self, call: TrainerCall, original: Callable[..., Any]) -> Any:
+        """Runs instead of `original`, the method with which the Trainer would train."""
 
     @contextlib.contextmanager
     def intercepting(self) -> Iterator[None]:
@@ -81,33 +97,12 @@ class Takeover:
                 yield
         except BaseException:
             # The script may have caught `TakenOver`, and raised something else.
-            if self.call is None:
+            if not self.is_stopped:
                 raise
         finally:
             watch.stop()
-
-    def patch(self, module: str) -> None:
-        """Applies those patches that concern `module`."""
-        stop_hugging_face = functools.partial(self.stop_at, is_lightning=False)
-        stop_lightning = functools.partial(self.stop_at, is_lightning=True)
-        # Prefer the private training loop, which starts after `train` has prepared the model. Patch
-        # `Trainer.train` if that private method does not exist.
-        if patches.HUGGING_FACE_TRAINING.values():
-            self.apply(patches.HUGGING_FACE_TRAINING, stop_hugging_face, module)
-        else:
-            self.apply(patches.HUGGING_FACE_TRAIN, stop_hugging_face, module)
-        self.apply(patches.LIGHTNING_TRAINING, stop_lightning, module)
-        if not self.is_main:
-            return
-        if module in patches.HUGGING_FACE_DEVICE.modules:
-            logging.getLogger(module).addFilter(is_not_about_process_group)
-        if module in patches.LIGHTNING_HARDWARE.modules:
-            # An older Trainer would fail on the overridden arguments, before the adapter's check.
-            package = sys.modules[module.partition(".")[0]]
-            patches.LIGHTNING_HARDWARE.library.require(getattr(package, "__version__", ""))
-        select_device = functools.partial(on_device, on_gpu=self.on_gpu)
-        self.apply(patches.HUGGING_FACE_DEVICE, select_device, module)
-        self.apply(patches.LIGHTNING_HARDWARE, without_hardware, module)
+        if self.error:
+            raise self.error
 
     def apply(self, patch: Patch, wrapper: Callable[[Any], Any], module: str | None = None) -> None:
         def wrap(_name: str, original: Any) -> Any:
@@ -115,25 +110,127 @@ class Takeover:
 
         self.undo.enter_context(patch.wrap(wrap, module))
 
-    def stop_at(self, original: Callable[..., Any], is_lightning: bool) -> Callable[..., NoReturn]:
-        """Returns a function that records a call of `original`, and stops the script."""
+    def patch_training(self, module: str) -> None:
+        for_hugging_face = functools.partial(self.intercepted, is_lightning=False)
+        for_lightning = functools.partial(self.intercepted, is_lightning=True)
+        # Prefer the private training loop, which starts after `train` has prepared the model. Patch
+        # `Trainer.train` if that private method does not exist.
+        if patches.HUGGING_FACE_TRAINING.values():
+            self.apply(patches.HUGGING_FACE_TRAINING, for_hugging_face, module)
+        else:
+            self.apply(patches.HUGGING_FACE_TRAIN, for_hugging_face, module)
+        self.apply(patches.LIGHTNING_TRAINING, for_lightning, module)
 
-        def take_over(*arguments: Any, **options: Any) -> NoReturn:
+    def patch_hardware(self, module: str) -> None:
+        select_device = functools.partial(on_device, on_gpu=self.on_gpu)
+        self.apply(patches.HUGGING_FACE_DEVICE, select_device, module)
+        select_accelerator = functools.partial(without_hardware, on_gpu=self.on_gpu)
+        self.apply(patches.LIGHTNING_HARDWARE, select_accelerator, module)
+
+    def intercepted(self, original: Callable[..., Any], is_lightning: bool) -> Callable[..., Any]:
+        def record_and_train(*arguments: Any, **options: Any) -> Any:
+            if self.is_tuning:
+                return original(*arguments, **options)
             named = dict(signature(original).bind(*arguments, **options).arguments)
             trainer = named.pop("self")
-            if self.call is None:
-                trainer_options = vars(trainer).get("convoy_options", {})
-                line = self.calling_line()
-                self.call = TrainerCall(is_lightning, trainer, named, trainer_options, line)
-                # The script must not save its untrained model in a `finally` block as it unwinds.
-                saving = patches.LIGHTNING_SAVING if is_lightning else patches.HUGGING_FACE_SAVING
-                self.apply(saving, lambda _original: stop)
-            raise TakenOver
+            call = TrainerCall(
+                is_lightning,
+                trainer,
+                named,
+                options_of(trainer, is_lightning),
+                self.calling_line(),
+                save_global_generators(),
+            )
+            self.call = self.call or call
+            return self.train(call, original)
 
-        def stop(*_arguments: Any, **_options: Any) -> NoReturn:
-            raise TakenOver
+        return record_and_train
 
-        return take_over
+    def tuning(self, find_rate: Callable[..., Any]) -> Callable[..., Any]:
+        def find_rate_with_real_fit(*arguments: Any, **options: Any) -> Any:
+            self.is_tuning = True
+            try:
+                return find_rate(*arguments, **options)
+            finally:
+                self.is_tuning = False
+
+        return find_rate_with_real_fit
+
+    def stop(self, error: BaseException | None = None) -> NoReturn:
+        """Unwinds the script. `intercepting` then raises `error`, which the script can't catch."""
+        if not self.is_stopped:
+            self.is_stopped = True
+            self.error = error
+            # In a `finally` block, or after a bare `except`, the model is still untrained.
+            stopping = [patches.LIGHTNING_SAVING, patches.HUGGING_FACE_SAVING]
+            if Job.edition > 1:
+                stopping += [patches.LIGHTNING_EVALUATION, patches.HUGGING_FACE_EVALUATION]
+                stopping += [patches.TORCH_SAVING, patches.PRETRAINED_SAVING]
+            for patch in stopping:
+                self.apply(patch, lambda _original: lambda *_arguments, **_options: self.stop())
+        raise TakenOver
+
+
+class Takeover(Interception):
+    """Stops the script where it would train. That also happens without `python.main` (`is_main`),
+    so that such a script gets an error instead of training.
+    """
+
+    def __init__(self, is_main: bool, on_gpu: bool, calling_line: Callable[[], str]) -> None:
+        super().__init__(on_gpu, calling_line)
+        self.is_main = is_main
+
+    def train(self, call: TrainerCall, original: Callable[..., Any]) -> NoReturn:
+        self.stop()
+
+    def patch(self, module: str) -> None:
+        self.patch_training(module)
+        if self.is_main and module in patches.HUGGING_FACE_DEVICE.modules:
+            logging.getLogger(module).addFilter(is_not_about_process_group)
+        # Without a `__main__` block, `convoy new` reaches the Trainer before it sets `python.main`.
+        if self.is_main or Job.edition > 1:
+            self.patch_hardware(module)
+        if Job.edition > 1:
+            self.patch_earlier_calls(module)
+            self.patch_trackers(module)
+
+    def patch_earlier_calls(self, module: str) -> None:
+        """Handles what a script may do with its Trainer before it trains."""
+        self.apply(patches.LIGHTNING_EVALUATION, without_process_group, module)
+        self.apply(patches.HUGGING_FACE_EVALUATION, without_process_group, module)
+        if self.is_main:
+            self.apply(patches.LIGHTNING_RATE_FINDER, self.tuning, module)
+            self.apply(patches.LIGHTNING_RATE_FINDER, without_process_group, module)
+            self.apply(patches.LIGHTNING_BATCH_FINDER, self.refused, module)
+            self.apply(patches.HUGGING_FACE_SEARCH, self.refused, module)
+
+    def patch_trackers(self, module: str) -> None:
+        """Only the rest of the script logs and uploads, since it runs once."""
+        self.apply(patches.HUGGING_FACE_TRACKERS, without_trackers, module)
+        self.apply(patches.HUGGING_FACE_REPOSITORY, lambda _original: skipped(), module)
+        self.apply(patches.LIGHTNING_CONFIG_FILE, lambda _original: skipped(), module)
+        experiment = property(mock_experiment)
+        self.undo.enter_context(patches.LIGHTNING_LOGGERS.wrap(lambda *_: experiment, module))
+
+    @contextlib.contextmanager
+    def intercepting(self) -> Iterator[None]:
+        if self.is_main and Job.edition > 1:
+            # This also covers the script's own calls of wandb, including those in its callbacks.
+            os.environ["WANDB_MODE"] = "disabled"
+        with super().intercepting():
+            yield
+
+    def refused(self, search: Callable[..., Any]) -> Callable[..., NoReturn]:
+        def refuse(*_arguments: Any, **_options: Any) -> NoReturn:
+            error = ScriptError(
+                f"{self.calling_line()} calls {search.__name__}(), which Convoy does not support",
+                cause="every worker would search on its own, and might get another result",
+                hint=SEARCH_CURES[search.__name__],
+                code=Code.UNSUPPORTED_FEATURE,
+            )
+            self.stop(error)
+
+        return refuse
 
 
 def is_not_about_process_group(record: logging.LogRecord) -> bool:
@@ -141,35 +238,42 @@ def is_not_about_process_group(record: logging.LogRecord) -> bool:
     return "process group is initialized" not in str(record.msg)
 
 
-def on_device(check_arguments: Callable[[Any], None], on_gpu: bool) -> Callable[[Any], None]:
-    """Wraps `TrainingArguments.__post_init__` to select this worker's device."""
+def without_process_group(method: Callable[..., Any]) -> Callable[..., Any]:
+    def run_alone(*arguments: Any, **options: Any) -> Any:
+        with patches.GROUP_PRESENCE.wrap(lambda _name, _original: lambda: False):
+            return method(*arguments, **options)
 
-    def check_for_worker(arguments: Any) -> None:
-        arguments.use_cpu = not on_gpu
-        tf32 = arguments.tf32
-        # transformers refuses TF32 without a GPU, but such a script is often checked on a CPU.
-        arguments.tf32 = tf32 if on_gpu else None
-        check_arguments(arguments)
-        arguments.tf32 = tf32
-
-    return check_for_worker
+    return run_alone
 
 
-def without_hardware(construct: Callable[..., None]) -> Callable[..., None]:
-    """Wraps Lightning's `Trainer.__init__` to record its options and override its hardware."""
-    defaults = {
-        name: parameter.default for name, parameter in signature(construct).parameters.items()
-    }
+def is_tracker(callback: object) -> bool:
+    """Whether this callback of a Hugging Face Trainer reports to TensorBoard, W&B or the like."""
+    modules = [kind.__module__ for kind in type(callback).__mro__]
+    return any(module.startswith("transformers.integrations") for module in modules)
 
-    def construct_on_cpu(trainer: Any, **options: Any) -> None:
-        trainer.convoy_options = {
-            name: value
-            for name, value in options.items()
-            if name not in defaults or value != defaults[name]
-        }
-        construct(trainer, **options | LIGHTNING_HARDWARE)
 
-    return construct_on_cpu
+def without_trackers(call_event: Callable[..., Any]) -> Callable[..., Any]:
+    def call_other_callbacks(handler: Any, *arguments: Any, **options: Any) -> Any:
+        callbacks = handler.callbacks
+        handler.callbacks = [callback for callback in callbacks if not is_tracker(callback)]
+        try:
+            return call_event(handler, *arguments, **options)
+        finally:
+            handler.callbacks = callbacks
+
+    return call_other_callbacks
+
+
+def skipped() -> Callable[..., None]:
+    return lambda *_arguments, **_options: None
+
+
+def mock_experiment(_logger: object) -> Any:
+    """Unlike Lightning's own dummy, this accepts chains such as `experiment.config.update()`."""
+    # Import lazily, because that takes a tenth of a second.
+    from unittest.mock import MagicMock
+
+    return MagicMock()
 
 
 def starts_a_trainer(sources: list[bytes]) -> bool:

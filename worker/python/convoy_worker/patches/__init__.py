@@ -11,8 +11,8 @@ Terms in the reasons below:
 - "Breaks compiled graphs" means a deliberate *graph break*: torch.compile ends its graph at the
   call, and runs the call eagerly. A worker's ranks share their graphs, so a graph must not contain
   anything specific to one rank.
-- "Stops the script" refers to a script that starts a Lightning or Hugging Face `Trainer`. Convoy
-  interrupts it there and runs the training loop itself; see `script/takeover.py`.
+
+`patches.takeover` has the patches that apply only while a script with a Trainer runs on its own.
 """
 
 import contextlib
@@ -309,58 +309,14 @@ FABRIC_BACKWARD = Patch(
 )
 
 HUGGING_FACE_TRAINER = ("transformers.trainer",)
-HUGGING_FACE_TRAINING = Patch(
-    versions.TRANSFORMERS,
-    "Stops the script where training would begin, after `train` has prepared the model.",
-    HUGGING_FACE_TRAINER,
-    ("Trainer._inner_training_loop",),
-    is_optional=True,
-)
-HUGGING_FACE_TRAIN = Patch(
-    versions.TRANSFORMERS,
-    "Stops the script in a version that lacks the private method above.",
-    HUGGING_FACE_TRAINER,
-    ("Trainer.train",),
-)
-HUGGING_FACE_SAVING = Patch(
-    versions.TRANSFORMERS,
-    "A script that was stopped must not save its untrained model in a `finally` block.",
-    HUGGING_FACE_TRAINER,
-    ("Trainer.save_model", "Trainer.push_to_hub"),
-    is_optional=True,
-)
 HUGGING_FACE_LOG = Patch(
     versions.TRANSFORMERS,
     "Collects logged values. It changes the base class, so that an override still runs.",
     HUGGING_FACE_TRAINER,
     ("Trainer.log",),
 )
-HUGGING_FACE_DEVICE = Patch(
-    versions.TRANSFORMERS,
-    "The Trainer must use this worker's device, and accepts bf16 on a CPU only with `use_cpu`.",
-    ("transformers.training_args",),
-    ("TrainingArguments.__post_init__",),
-)
 
 LIGHTNING_TRAINERS = ("lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer")
-LIGHTNING_TRAINING = Patch(
-    versions.LIGHTNING,
-    "Stops the script where training would begin.",
-    LIGHTNING_TRAINERS,
-    ("Trainer.fit",),
-)
-LIGHTNING_SAVING = Patch(
-    versions.LIGHTNING,
-    "A script that was stopped must not save its untrained model in a `finally` block.",
-    LIGHTNING_TRAINERS,
-    ("Trainer.save_checkpoint",),
-)
-LIGHTNING_HARDWARE = Patch(
-    versions.LIGHTNING,
-    "The Trainer would reject hardware that this worker lacks, or start processes of its own.",
-    LIGHTNING_TRAINERS,
-    ("Trainer.__init__",),
-)
 LIGHTNING_LOG = Patch(
     versions.LIGHTNING,
     "Collects logged values. It changes the class, to cover nested and copied modules.",
