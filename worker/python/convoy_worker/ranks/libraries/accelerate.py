@@ -3,12 +3,17 @@
 Accelerate has three global states. `PartialState` and `AcceleratorState` hold settings, so all
 ranks share them, and only the rank's index in them is switched. Steps change `GradientState`, so
 each rank has its own.
+
+A script with a Trainer was written for one process, so its ranks are *hidden*: Accelerate reports
+one process, except within `showing_ranks`.
 """
 
+import contextlib
 import functools
 import os
-from collections.abc import Callable
-from typing import Any
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any, ClassVar
 
 import torch
 from torch.utils._pytree import tree_map_only
@@ -24,6 +29,14 @@ from convoy_worker.ranks.libraries.variables import keep_per_rank
 
 SUPPORTED_TYPES = ("NO", "MULTI_CPU", "MULTI_GPU")
 OWN_ACCELERATOR_CURE = "create the Accelerator in setup(), and add it to the dict that it returns"
+# The environment variables from which Accelerate learns that there are other processes.
+WORLD_VARIABLES = ("LOCAL_RANK", "WORLD_SIZE")
+
+
+class Visibility:
+    hides_ranks = False
+    # The ranks that are within `showing_ranks`.
+    showing: ClassVar[set[Rank]] = set()
 
 
 class Accelerator:
@@ -61,16 +74,44 @@ class Accelerator:
             optimizer._is_overflow = overflow
 
 
+def hide_ranks() -> None:
+    """Call this before importing a script whose Trainer runs on ranks."""
+    Visibility.hides_ranks = True
+
+
+@contextlib.contextmanager
+def showing_ranks() -> Iterator[None]:
+    """Connects Accelerate to the hidden ranks, for code that works on the current rank's data."""
+    rank = Rank.current
+    Visibility.showing.add(rank)
+    switch_to(rank)
+    try:
+        yield
+    finally:
+        Visibility.showing.discard(rank)
+        switch_to(rank)
+
+
 def follow_rank(_module: str) -> None:
-    shared_states = patches.ACCELERATE_RANK.values()
-
-    def switch_to(rank: Rank) -> None:
-        for shared_state in shared_states:
-            # It is empty until the script creates an Accelerator.
-            if shared_state:
-                shared_state["process_index"] = rank.index
-
     Rank.world.switch_hooks.append(switch_to)
+
+
+def switch_to(rank: Rank) -> None:
+    values: dict[str, Any] = {"process_index": rank.index}
+    if Visibility.hides_ranks:
+        values |= visible_world(rank)
+    for shared_state in patches.ACCELERATE_RANK.values():
+        # It is empty until the script creates an Accelerator.
+        if shared_state:
+            shared_state.update(values)
+
+
+def visible_world(rank: Rank) -> dict[str, Any]:
+    types = sys.modules["accelerate.state"].DistributedType
+    if rank not in Visibility.showing or Rank.world.size == 1:
+        return {"num_processes": 1, "distributed_type": types.NO}
+    kind = types.MULTI_CPU if Rank.world.device.type == "cpu" else types.MULTI_GPU
+    return {"num_processes": Rank.world.size, "distributed_type": kind}
 
 
 def patch(_module: str) -> None:
@@ -95,9 +136,21 @@ def on_own_device(construct: Callable[..., None]) -> Callable[..., None]:
             has_cpu_ranks = Rank.world.device.type == "cpu" and Rank.world.size > 1
             if has_cpu_ranks and not editions.is_first_edition():
                 cpu = True
-        construct(state, cpu, **options)
+            if Visibility.hides_ranks:
+                with without_world_variables():
+                    return construct(state, cpu, **options)
+        return construct(state, cpu, **options)
 
     return construct_for_worker
+
+
+@contextlib.contextmanager
+def without_world_variables() -> Iterator[None]:
+    values = {name: os.environ.pop(name) for name in WORLD_VARIABLES if name in os.environ}
+    try:
+        yield
+    finally:
+        os.environ.update(values)
 
 
 def registering(construct: Callable[..., None]) -> Callable[..., None]:
@@ -107,7 +160,7 @@ def registering(construct: Callable[..., None]) -> Callable[..., None]:
         kind = accelerator.distributed_type.name
         if kind not in SUPPORTED_TYPES:
             refuse(f"Accelerate's {kind}", "remove its plugin, so that Accelerate uses DDP")
-        if kind == "NO":
+        if kind == "NO" and not Visibility.hides_ranks:
             editions.warn_of_one_process("Accelerate")
         if Rank.current.is_in_setup:
             Rank.current.library_parts.append(Accelerator(accelerator))
