@@ -33,6 +33,7 @@ class Recipe:
     def __init__(self, script: Script) -> None:
         self.script = script
         self.tables = {"python": script.python, "training": script.training}
+        self.accumulates_in_shards = runs_trainer_loop(script)
 
     def declare(self, key: str, value: object) -> None:
         """Declares that the Trainer implies `key = value`. `convoy new` writes this into the spec.
@@ -67,21 +68,29 @@ class Recipe:
 
     def declare_drop_last(self, drops_last: bool, size: int | None) -> None:
         """A batch `size` of 1 also needs `drop_last`. Without it, Convoy spreads an epoch's samples
-        evenly over all shards, and requires MIN_SHARD_SAMPLES in each.
+        evenly over all shards, and requires MIN_SHARD_SAMPLES in each. That does not apply if the
+        Trainer's own loop runs.
         """
-        self.declare_optional("training.drop_last", True if drops_last or size == 1 else None)
+        has_single_samples = size == 1 and not self.accumulates_in_shards
+        needs_key = drops_last or has_single_samples
+        self.declare_optional("training.drop_last", True if needs_key else None)
 
     def declare_batch(
         self, size: int, accumulation: int, devices: int, model: nn.Module, may_split: bool
     ) -> None:
         """Declares the batch settings. Each of the Trainer's batches in a step becomes one data
-        shard, or is split into several if the job needs more shards for its workers.
+        shard, or is split into several if the job needs more shards for its workers. If the
+        Trainer's own loop runs, a shard has a part of each accumulated batch instead; see
+        `batches.collate_in_batches`.
 
         `size` is the batch size on each of the Trainer's `devices`, and `accumulation` the number
         of batches that each device processes per optimizer step. `may_split` is False for a custom
         batch sampler, whose batches must stay whole.
         """
-        batches_per_step = accumulation * devices
+        batches_per_shard = accumulation if self.accumulates_in_shards else 1
+        global_batch = size * accumulation * devices
+        # The number of shards with which no batch is split.
+        whole_shards = accumulation * devices // batches_per_shard
         # The requested number of shards. If the spec has none, it is `elastic.max_workers`.
         shards = self.script.training["data_shards"]
         divisors = [1]
@@ -90,34 +99,36 @@ class Recipe:
             divisors = [parts for parts in range(1, max_parts + 1) if size % parts == 0]
         # Choose the fewest equal parts per batch that give at least the requested number of shards,
         # or else as many as possible.
-        sufficient = [parts for parts in divisors if parts * batches_per_step >= shards]
+        sufficient = [parts for parts in divisors if parts * whole_shards >= shards]
         parts = sufficient[0] if sufficient else divisors[-1]
         # Not `declare`: a different number needs a warning only if it changes the shard size
         # (below).
-        need("training.data_shards", parts * batches_per_step)
-        self.declare("training.global_batch", size * batches_per_step)
-        shard_size = self.shard_size()
-        has_batch_norm = any(
-            isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules()
-        )
-        if has_batch_norm and accumulation > 1:
+        need("training.data_shards", parts * whole_shards)
+        self.declare("training.global_batch", global_batch)
+        if has_batch_norm(model) and accumulation > batches_per_shard:
             self.script.warn(
                 Code.CHANGED_TRAINING,
                 f"BatchNorm's running statistics are updated once per step, not {accumulation} "
                 "times as in the Trainer",
                 "in a short job, raise its momentum",
             )
-        if shard_size != size:
-            effect = "affects BatchNorm, and" if has_batch_norm else "matters only for"
-            self.script.warn(
-                Code.CHANGED_TRAINING,
-                f"the model gets {shard_size:g} samples at a time instead of the Trainer's "
-                f"{size}. This {effect} a loss that compares samples or sums over them",
-                f"to match the Trainer, set training.data_shards = {batches_per_step} with a "
-                f"global batch of {size * batches_per_step}",
-                f"or set training.global_batch = {size * shards}, which is like running the "
-                "Trainer on more devices",
-            )
+        actual_size = self.shard_size() / batches_per_shard
+        if actual_size == size:
+            return
+        effect = "affects BatchNorm, and" if has_batch_norm(model) else "matters only for"
+        cure = f"to keep the Trainer's batch, set training.data_shards = {whole_shards}"
+        if self.script.training["global_batch"] == global_batch:
+            cure += ", as `convoy new --workers 1` does"
+        else:
+            cure += f" with a global batch of {global_batch}"
+        self.script.warn(
+            Code.CHANGED_TRAINING,
+            f"the model gets {actual_size:g} samples at a time instead of the Trainer's {size}. "
+            f"This {effect} a loss that compares samples or sums over them",
+            cure,
+            f"or set training.global_batch = {size * batches_per_shard * shards}, which is like "
+            "running the Trainer on more devices",
+        )
 
     def shard_size(self) -> float:
         return self.script.training["global_batch"] / self.script.training["data_shards"]
@@ -151,6 +162,15 @@ class Recipe:
         self.declare("training.best_by", metric)
         if metric not in STANDARD_METRICS:
             self.declare("training.best_is", "highest" if is_highest_best else "lowest")
+
+
+def runs_trainer_loop(script: Script) -> bool:
+    """Whether each rank runs a copy of the script's real Trainer."""
+    return script.is_main and script.edition > 1 and script.form == "step"
+
+
+def has_batch_norm(model: nn.Module) -> bool:
+    return any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
 
 
 def sampler_of(loader: Any) -> Any:
