@@ -8,8 +8,6 @@ The trial also gathers what `convoy new` needs to choose a batch size.
 
 import contextlib
 import json
-import os
-import sys
 import warnings
 from typing import Any, NoReturn
 
@@ -18,12 +16,13 @@ from torch import Tensor
 from convoy_worker.data.batch_file import read_batch, write_batch
 from convoy_worker.data.datasets import BatchSource
 from convoy_worker.data.loading import Request
+from convoy_worker.data.trial_loaders import FORK_CURE
 from convoy_worker.diagnostics.batch_advice import bytes_per_sample
+from convoy_worker.diagnostics.check_server import hand_over
 from convoy_worker.diagnostics.checks import Checks, batch_digest
 from convoy_worker.diagnostics.comparisons import Probe
 from convoy_worker.diagnostics.inspection import ShardInStep
 from convoy_worker.process.errors import RANDOMNESS_CURE, Code, ScriptError, list_names
-from convoy_worker.process.lifecycle import START_ENVIRONMENT, START_FOLDER
 from convoy_worker.script.attributes import Snapshot, container_of, differences
 from convoy_worker.script.stated_batch import stated_batch
 from convoy_worker.tensors.packing import pack, unpack
@@ -38,6 +37,8 @@ CHECKED_SAMPLES = 8
 CHECKED_SEEDS = 4
 # How many samples `check_set_epoch` reads in each epoch that it tries.
 SAMPLES_IN_EACH_EPOCH = 2
+# Hugging Face's libraries keep downloaded code in these packages. It belongs in no project.
+DOWNLOADED_PACKAGES = ("datasets_modules/", "evaluate_modules/", "transformers_modules/")
 
 
 class Trial:
@@ -57,6 +58,32 @@ class Trial:
         self.replica.train_without_peers()
         # The check installs these hooks itself, so the warning would mislead the user.
         warnings.filterwarnings("ignore", ".*when there are global hooks on modules")
+        self.check_loaders()
+
+    def check_loaders(self) -> None:
+        """Reads a batch of each split in forked processes, as a job does."""
+        loaders = self.replica.trial_loaders
+        if loaders is None:
+            return
+        digests = set(map(batch_digest, loaders.load(self.first_request(is_training=True))))
+        if len(digests) > 1 and self.replica.is_bitwise:
+            raise ScriptError(
+                "the training samples differ between two data loader processes",
+                hint=[FORK_CURE, RANDOMNESS_CURE],
+                code=Code.NONDETERMINISTIC,
+            )
+        if self.replica.datasets.validation_samples:
+            loaders.load(self.first_request(is_training=False))
+        loaders.close()
+
+    def first_request(self, is_training: bool) -> Request:
+        """A data shard from the start of a split."""
+        replica = self.replica
+        if is_training and replica.sampler:
+            return replica.sampler.request(0, 0)
+        samples = replica.datasets.samples if is_training else replica.datasets.validation_samples
+        shard_samples = replica.training["global_batch"] // replica.data_shards
+        return Request(is_training, epoch=0, indexes=list(range(min(samples, shard_samples))))
 
     def save_state(self, engine: str) -> None:
         """Keeps the state for `start_fresh_process`. `engine` is Rust's part of it, as JSON."""
@@ -78,12 +105,9 @@ class Trial:
         }
 
     def start_fresh_process(self, probe: Probe) -> NoReturn:
-        """Re-executes this process, which also frees its memory, and passes the results on."""
-        # `write_batch` stores any picklable value in an in-memory file, which survives the `exec`.
-        file = write_batch((self.packed_state, self.saved_digests, self.observe(probe)))
-        os.set_inheritable(file, True)
-        os.chdir(START_FOLDER)
-        os.execve(sys.executable, [*sys.orig_argv, f"--earlier-results={file}"], START_ENVIRONMENT)
+        """Ends this process, and passes its results on."""
+        # `write_batch` stores any picklable value in an in-memory file.
+        hand_over(write_batch((self.packed_state, self.saved_digests, self.observe(probe))))
 
     def load_state(self, file: int) -> str:
         """Loads the earlier process's state, and returns Rust's part of it."""
@@ -185,12 +209,18 @@ class Trial:
             self.replica.weight_bytes(),
         )
 
+    def names_to_accept(self) -> list[str]:
+        """The value of `python.accept` with which a job would train."""
+        refusals = self.replica.script.refusals
+        return list(dict.fromkeys([*refusals.accepted, *refusals.found]))
+
     def report(self) -> tuple[str, list[str], list[str]]:
         """The script's parameters as JSON, its notes, and each of its warnings as JSON."""
         script = self.replica.script
         if generators := self.replica.seeder.found:
             script.notes.append(f"Convoy seeds {list_names(generators)} for each batch")
-        if outside := self.replica.sources.outside_names():
+        names = self.replica.sources.outside_names()
+        if outside := [name for name in names if not name.startswith(DOWNLOADED_PACKAGES)]:
             script.notes.append(
                 "these modules are outside the job's code, so they are checked for changes but not "
                 f"uploaded: {list_names(outside)}. To include them, set python.project to a folder "

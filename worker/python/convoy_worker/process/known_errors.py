@@ -66,6 +66,11 @@ KNOWN_ERRORS = {
     "initialize the default process group twice": Note(
         "Convoy creates the process group itself", ["delete the call of init_process_group()"]
     ),
+    # rootutils searches the script's parent folders.
+    "Project root directory not found": Note(
+        "the job's code may lack the file that marks the root",
+        ["set python.project to the project's root folder"],
+    ),
     "BdbQuit": Note(hints=["remove breakpoint(), since a worker has no terminal"]),
 }
 NO_GPU_NOTE = Note(

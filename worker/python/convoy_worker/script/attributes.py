@@ -115,6 +115,9 @@ class Attributes:
                 if name not in MODULE_INTERNALS and not is_derived(value, name)
             ]
             return [*value._modules.items(), *own]
+        if str(type(value).__module__).startswith("albumentations."):
+            # A transform records its latest random draws there, and draws again before each use.
+            return [(name, item) for name, item in public_items(value) if name != "params"]
         if isinstance(value, functools.partial):
             return [("func", value.func), ("args", value.args), ("keywords", value.keywords)]
         if isinstance(value, types.MethodType | types.BuiltinMethodType):

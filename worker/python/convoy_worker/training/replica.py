@@ -28,6 +28,7 @@ from convoy_worker.data.read_ahead import ReadAhead
 from convoy_worker.data.sample_check import Rules, SampleCheck
 from convoy_worker.data.sampler import Sampler
 from convoy_worker.data.samples import Image
+from convoy_worker.data.trial_loaders import TrialLoaders
 from convoy_worker.process import versions
 from convoy_worker.process.errors import Code, ConvoyError, ScriptError
 from convoy_worker.process.lifecycle import importing_torch
@@ -229,6 +230,7 @@ class Replica(ABC):
         # This forks the loader processes, which inherit the datasets and the seeder as they are
         # now. `ReadAhead` starts a thread, so it must come afterwards.
         self.loader = Loader(sample_check.load, loader_processes)
+        self.trial_loaders = TrialLoaders(datasets) if TrialLoaders.are_requested else None
         self.read_ahead = ReadAhead(self.device)
         return self.build_state()
 
