@@ -18,6 +18,8 @@ class Job:
     script: Path | None = None
     # `python.edition`, for the patches of libraries, which have no `Script`.
     edition = 1
+    # Whether Convoy has intercepted the start of the script's Trainer.
+    has_trainer = False
     # How this kind of script can batch samples of different shapes, once the kind is known.
     collate_cures: tuple[str, ...] = ()
 

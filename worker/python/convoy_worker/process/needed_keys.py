@@ -4,12 +4,22 @@
 
 import json
 
+from convoy_worker.process.job_code import Job
+
 NEEDED: dict[str, str] = {}
 
 
 def need(key: str, value: object) -> None:
     """Records that the script needs `key = value`. The first value for a key is kept."""
     NEEDED.setdefault(key, json.dumps(value))
+
+
+def suggest_step_form() -> None:
+    """Called after the script has failed its check. The Trainer's own loop may be able to run what
+    the form "loss" can't, such as a step that changes weights.
+    """
+    if Job.has_trainer and Job.edition > 1:
+        need("python.form", "step")
 
 
 def needed_keys() -> dict[str, str]:

@@ -105,6 +105,7 @@ class Script(Hooks):
         self.module, self.trainer_call = import_script(
             path, self.command_line, self.is_main, on_gpu=provided["device"].type != "cpu"
         )
+        Job.has_trainer = self.trainer_call is not None
         self.terms = terms_for(self.trainer_call)
         self.functions = self.find_functions()
         self.check_trainer()
