@@ -8,7 +8,6 @@ over its results. It answers with the wait status of the last of them.
 """
 
 import ctypes
-import faulthandler
 import importlib
 import os
 import socket
@@ -45,15 +44,8 @@ class Round:
     padding: tuple[bytes, ...] = ()
 
 
-def serve(script: str, preloads: bool, on_gpu: bool, timeout_s: float) -> list[str]:
+def serve() -> list[str]:
     """Returns only in the processes that it forks, with their flags."""
-    if preloads:
-        # Rust's watchdog starts after the fork, since its thread could hold a lock during it.
-        faulthandler.dump_traceback_later(timeout_s, exit=True)
-        is_preloaded = preload(Path(script), on_gpu)
-        faulthandler.cancel_dump_traceback_later()
-        if not is_preloaded:
-            restart_with("--no-preload")
     while line := read_request():
         flags = line.split()
         status, results = fork_and_wait()
@@ -74,7 +66,13 @@ def read_request() -> str:
         return requests.readline()
 
 
-def preload(script: Path, on_gpu: bool) -> bool:
+def preload(script: str, on_gpu: bool) -> None:
+    """Imports the libraries. If a fork could not use them, starts the server again without them."""
+    if not import_libraries(Path(script), on_gpu):
+        restart_with("--no-preload")
+
+
+def import_libraries(script: Path, on_gpu: bool) -> bool:
     """Returns whether forks of this process will behave like new processes."""
     sets_variable = on_gpu and NVML_VARIABLE not in os.environ
     if sets_variable:

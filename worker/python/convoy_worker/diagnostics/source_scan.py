@@ -138,6 +138,7 @@ def guess_main(script: str) -> None:
     """Asks for `python.main` if the script clearly needs it. A script that may have been ported to
     Convoy is left to `Script`, which decides after the import.
     """
+    # That module imports torch.
     from convoy_worker.script.contract import PORTED_FUNCTIONS
 
     source = Path(script).read_bytes()
