@@ -4,6 +4,7 @@ Rust calls. This module imports torch, so it is loaded after `require_torch`.
 
 import json
 
+from convoy_worker import finishing
 from convoy_worker.data.datasets import BatchSource
 from convoy_worker.diagnostics.checks import Checks
 from convoy_worker.diagnostics.profiler import Profiler
@@ -27,6 +28,11 @@ def import_script(
     """
     replica_type = RankReplica if has_ranks else LossReplica
     return replica_type(json.loads(spec_json), on_gpu, classes, data_shards, adapt)
+
+
+def finish_script(spec_json: str, result_json: str, on_gpu: bool) -> int:
+    """Runs the rest of a script with a Trainer, after its job. Returns the script's exit code."""
+    return finishing.run(json.loads(spec_json), json.loads(result_json), on_gpu)
 
 
 def create_checks(replica: LossReplica | RankReplica) -> Checks:

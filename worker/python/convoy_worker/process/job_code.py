@@ -16,6 +16,8 @@ from convoy_worker.process.pins import COPY
 class Job:
     # Set when the script's import begins, for code that has only an exception to go by.
     script: Path | None = None
+    # Set in the rest of a script, which is imported from its original folder and not from the copy.
+    folder: Path | None = None
     # `python.edition`, for the patches of libraries, which have no `Script`.
     edition = 1
     # Whether Convoy has intercepted the start of the script's Trainer.
@@ -26,6 +28,8 @@ class Job:
 
 def code_folder(script: Path) -> Path:
     """The root of the job's code: the pinned copy if there is one, else the script's folder."""
+    if Job.folder:
+        return Job.folder
     return Path(COPY).absolute() if COPY else script.parent
 
 

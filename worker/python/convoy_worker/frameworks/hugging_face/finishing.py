@@ -1,0 +1,213 @@
+"""Lets `Trainer.train()` return the result of a finished job, in the rest of the script.
+
+The Trainer's own loop runs with no epochs. Between its beginning and its end, each of the job's
+kept checkpoints is loaded, and saved if the Trainer would have saved it.
+"""
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+import transformers
+
+from convoy_worker.frameworks.job_result import Checkpoint, JobResult, TrainedSteps, warn
+from convoy_worker.patches import finishing as patches
+from convoy_worker.script.takeover import TrainerCall, is_tracker
+
+# An entry of `TrainerState.log_history`.
+Entry = dict[str, Any]
+
+
+def finish_train(call: TrainerCall, original: Callable[..., Any], result: JobResult) -> Any:
+    trainer = call.trainer
+    arguments = dict(call.arguments)
+    if not result.has_real_loop:
+        # The job started from no checkpoint, so the script has found one that was written later.
+        arguments["resume_from_checkpoint"] = None
+    replay = Replay(trainer, result)
+    evaluates_first = trainer.args.eval_on_start
+    try:
+        with (
+            patches.on_instance(patches.HUGGING_FACE_LENGTH, trainer, replay.plan_no_epochs),
+            patches.on_instance(
+                patches.HUGGING_FACE_BEGINNING, trainer.callback_handler, replay.run
+            ),
+            patches.on_instance(patches.HUGGING_FACE_SUMMARY, trainer, replay.log_with_duration),
+        ):
+            output = original(trainer, **arguments)
+    finally:
+        trainer.args.eval_on_start = evaluates_first
+    result.save_returned_weights(trainer.model)
+    return output
+
+
+class Replay:
+    def __init__(self, trainer: Any, result: JobResult) -> None:
+        self.trainer = trainer
+        self.result = result
+        # The Trainer's step at the start of the job, which may have resumed from a checkpoint.
+        self.first_step = 0
+        # Loading a state resets the Trainer's `best_model_checkpoint`, so it is also kept here.
+        self.best_folder: str | None = None
+
+    def plan_no_epochs(self, plan: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        self.epochs, steps_per_pass, *others = plan(*arguments, **options)
+        self.steps_per_pass: int = self.result.steps_per_pass or steps_per_pass
+        return 0, steps_per_pass, *others
+
+    def run(self, begin: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        """Replaces the event `on_train_begin`, and so returns the Trainer's `control`."""
+        trainer = self.trainer
+        result = self.result
+        trainer.state.num_train_epochs = self.epochs
+        trainer.control = begin(*arguments, **options)
+        if result.has_real_loop:
+            from convoy_worker.frameworks.hugging_face.trainer_state import state_of
+
+            state = state_of(trainer)
+            for checkpoint in result.checkpoints:
+                result.load_state(checkpoint, state)
+                self.first_step = trainer.state.global_step - checkpoint.step
+                self.save()
+            state["progress"].add_unlogged_loss()
+        else:
+            if not result.stopped_early:
+                trainer.state.max_steps = result.steps
+            history = self.rebuild_history()
+            for checkpoint in result.checkpoints:
+                self.load_parts(checkpoint, history)
+                self.save()
+            trainer._total_loss_scalar = mean_loss(result.training) * result.steps
+        result.is_loaded = True
+        self.warn_of_lost_best()
+        self.send_history_to_trackers()
+        # The loop would otherwise evaluate next. `finish_train` puts the value back.
+        trainer.args.eval_on_start = False
+        return trainer.control
+
+    def load_parts(self, checkpoint: Checkpoint, history: list[Entry]) -> None:
+        trainer = self.trainer
+        # Accelerate has wrapped the optimizer.
+        optimizer = trainer.optimizer.optimizer
+        self.result.load_parts(checkpoint, trainer.model, optimizer, [trainer.lr_scheduler])
+        trainer.state.global_step = checkpoint.step
+        trainer.state.epoch = checkpoint.step / self.steps_per_pass
+        trainer.state.log_history = [entry for entry in history if entry["step"] <= checkpoint.step]
+
+    def control_after(self, step: int) -> Any:
+        """What the Trainer's arguments ask for after its step with this number."""
+        own = self.trainer.state
+        state = transformers.TrainerState(
+            global_step=step,
+            epoch=step / self.steps_per_pass,
+            max_steps=own.max_steps,
+            logging_steps=own.logging_steps,
+            eval_steps=own.eval_steps,
+            save_steps=own.save_steps,
+        )
+        flow = transformers.DefaultFlowCallback()
+        control = flow.on_step_end(self.trainer.args, state, transformers.TrainerControl())
+        if step % self.steps_per_pass == 0 or step == self.first_step + self.result.steps:
+            control = flow.on_epoch_end(self.trainer.args, state, control)
+        return control
+
+    def rebuild_history(self) -> list[Entry]:
+        """The entries that the Trainer would have logged, from the job's losses and metrics."""
+        training = {entry.step: entry for entry in self.result.training}
+        history = []
+        unlogged = []
+        for step in range(1, self.result.steps + 1):
+            position = {"epoch": step / self.steps_per_pass, "step": step}
+            if step in training:
+                unlogged.append(training[step])
+            if unlogged and self.control_after(step).should_log:
+                latest = unlogged[-1]
+                logs = {"loss": mean_loss(unlogged), "learning_rate": latest.learning_rate}
+                history.append(latest.values | logs | position)
+                unlogged = []
+            if metrics := self.result.evaluations.get(step):
+                history.append(
+                    {f"eval_{name}": value for name, value in metrics.items()} | position
+                )
+        return history
+
+    def save(self) -> None:
+        """Updates the best metric, and saves the loaded checkpoint if the Trainer would have."""
+        trainer = self.trainer
+        state = trainer.state
+        strategy = trainer.args.save_strategy
+        state.best_model_checkpoint = self.best_folder or state.best_model_checkpoint
+        best = self.best_of([entry for entry in state.log_history if not self.is_lost(entry)])
+        if best:
+            state.best_metric = best[self.best_name()]
+            state.best_global_step = None if strategy == "no" else best["step"]
+        is_best = best is not None and best["step"] == state.global_step
+        saves_best = strategy == "best" or (
+            strategy != "no" and trainer.args.load_best_model_at_end
+        )
+        if self.control_after(state.global_step).should_save or (is_best and saves_best):
+            trainer._save_checkpoint(trainer.model_wrapped, None)
+            trainer.control = trainer.callback_handler.on_save(trainer.args, state, trainer.control)
+        self.best_folder = state.best_model_checkpoint
+
+    def best_name(self) -> str:
+        return "eval_" + (self.trainer.args.metric_for_best_model or "").removeprefix("eval_")
+
+    def best_of(self, history: list[Entry]) -> Entry | None:
+        """The first of the entries with the best metric, if any has that metric."""
+        name = self.best_name()
+        entries = [entry for entry in history if not math.isnan(entry.get(name, math.nan))]
+        choose = max if self.trainer.args.greater_is_better else min
+        return choose(entries, key=lambda entry: entry[name], default=None)
+
+    def is_lost(self, entry: Entry) -> bool:
+        """Whether the Trainer would save this entry's step, but the job has not kept it."""
+        step = entry["step"] - self.first_step
+        if step <= 0 or any(checkpoint.step == step for checkpoint in self.result.checkpoints):
+            return False
+        arguments = self.trainer.args
+        needs_best = arguments.save_strategy == "best" or arguments.load_best_model_at_end
+        return needs_best or self.control_after(entry["step"]).should_save
+
+    def warn_of_lost_best(self) -> None:
+        best = self.best_of(self.trainer.state.log_history)
+        if best and self.is_lost(best):
+            name = self.best_name().removeprefix("eval_")
+            warn(
+                f"step {best['step']} had the best {name}, but the job has not kept it. The "
+                f"Trainer's best checkpoint is that of step {self.trainer.state.best_global_step}",
+                f'before training, set training.best_by = "{name}" and checkpoints.keep_best = 1',
+            )
+
+    def send_history_to_trackers(self) -> None:
+        """The other callbacks have received these entries during training."""
+        trainer = self.trainer
+        state = trainer.state
+        trackers = list(filter(is_tracker, trainer.callback_handler.callbacks))
+        last_step = state.global_step
+        for entry in state.log_history:
+            logs = dict(entry)
+            state.global_step = logs.pop("step")
+            for tracker in trackers:
+                tracker.on_log(trainer.args, state, trainer.control, model=trainer.model, logs=logs)
+        state.global_step = last_step
+
+    def log_with_duration(
+        self, log: Callable[..., None], logs: Entry, *rest: Any, **options: Any
+    ) -> None:
+        """The Trainer has timed only the loading. It returns the same dict that it logs."""
+        seconds = self.result.training_seconds
+        if "train_runtime" in logs and seconds:
+            share = logs["train_runtime"] / seconds
+            for name in logs:
+                if name.endswith("_per_second"):
+                    logs[name] = round(logs[name] * share, 3)
+            logs["train_runtime"] = round(seconds, 4)
+        log(logs, *rest, **options)
+
+
+def mean_loss(entries: list[TrainedSteps]) -> float:
+    """Like the Trainer, this leaves out losses that are not finite."""
+    finite = [entry for entry in entries if math.isfinite(entry.loss)]
+    steps = sum(entry.steps for entry in finite)
+    return sum(entry.loss * entry.steps for entry in finite) / steps if steps else math.nan

@@ -1,0 +1,171 @@
+"""What a finished job gives to the rest of its script: its kept checkpoints and its history.
+
+A `step` here is a number of completed steps, and an `epoch` is one of Convoy's epochs.
+"""
+
+import math
+import sys
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import torch
+from torch import Tensor, nn
+
+from convoy_worker.state.encoding import Decoder, Encoder
+from convoy_worker.state.flags import Flags
+from convoy_worker.state.format import MODEL_PREFIX, check_shapes, load_entries
+from convoy_worker.state.optimization import load_optimizer
+from convoy_worker.tensors.files import read_tensors, write_tensors
+from convoy_worker.tensors.packing import Tensors, host_bytes, is_expanded
+from convoy_worker.training.logged_values import PREFIX as TRAINING_PREFIX
+
+
+class Checkpoint(NamedTuple):
+    step: int
+    file: Path
+    is_best: bool
+
+
+class TrainedSteps(NamedTuple):
+    """Stands for the `steps` that end with `step`, since a long history is thinned out."""
+
+    step: int
+    steps: int
+    loss: float
+    learning_rate: float
+    values: dict[str, float]
+
+
+class JobResult:
+    def __init__(self, spec: dict[str, Any], result: dict[str, Any], device: torch.device) -> None:
+        """`result` comes from `convoy finish`."""
+        self.device = device
+        self.python: dict[str, Any] = spec["python"]
+        self.has_real_loop: bool = self.python.get("form") == "step"
+        self.job: str = result["job"]
+        self.stopped_early: bool = result["stopped_early"]
+        self.training_seconds: float = result["training_seconds"]
+        # In the order of their steps. The last is the final one.
+        self.checkpoints = [
+            Checkpoint(entry["step"], Path(entry["file"]), entry["is_best"])
+            for entry in result["checkpoints"]
+        ]
+        self.steps = self.checkpoints[-1].step
+        # None if the job's epochs are not the Trainer's passes over the data.
+        self.steps_per_pass: int | None = None
+        if "steps" not in spec["training"]:
+            self.steps_per_pass = result["steps_per_epoch"]
+        self.evaluations: dict[int, dict[str, float]] = {}
+        for entry in result["evaluations"]:
+            # `all_metrics` comes from a file, which may have been lost with its node.
+            metrics = numbers_of(entry["all_metrics"] or entry["metrics"])
+            if metrics:
+                self.evaluations[entry["step"]] = metrics
+        self.training = read_training_rows(result["rows"])
+        self.returned_weights = Path(result["returned_weights"])
+        # Whether the Trainer has got the final checkpoint.
+        self.is_loaded = False
+
+    def load_state(self, checkpoint: Checkpoint, state: dict[str, Any]) -> None:
+        """For the "step" form. `state` is the dict that the adapter's `setup()` would return."""
+        from convoy_worker.frameworks.callback_state import load_rank_zero
+
+        load_rank_zero(state, read_tensors(checkpoint.file))
+
+    def load_parts(
+        self, checkpoint: Checkpoint, model: nn.Module, optimizer: Any, schedulers: list[Any]
+    ) -> None:
+        """For the "loss" form."""
+        if not self.python.get("ranks"):
+            load_without_ranks(read_tensors(checkpoint.file), model, optimizer, schedulers)
+            return
+        # This is the state that `Shorthand` builds.
+        scaler = torch.amp.GradScaler(enabled=False)
+        state = {"model": model, "optimizer": optimizer, "schedulers": schedulers, "scaler": scaler}
+        self.load_state(checkpoint, state)
+
+    def save_returned_weights(self, model: nn.Module) -> None:
+        """Saves the weights for `convoy fetch` if they are not those of the checkpoint that it
+        would take. The hooks that end training may have changed them, as for an average.
+        """
+        fetched = self.checkpoints[-1]
+        if self.python.get("load_best"):
+            fetched = next((entry for entry in self.checkpoints if entry.is_best), fetched)
+        stored = read_tensors(fetched.file, MODEL_PREFIX)
+        weights = tensors_of(model)
+        is_same = len(stored) == len(weights) and all(
+            has_same_bytes(weight, stored.get(MODEL_PREFIX + name))
+            for name, weight in weights.items()
+        )
+        if not is_same:
+            # The file counts as soon as it exists, so it must be complete by then.
+            partial = self.returned_weights.with_suffix(".partial")
+            write_tensors(partial, weights)
+            partial.rename(self.returned_weights)
+
+
+def read_training_rows(rows: list[dict[str, Any]]) -> list[TrainedSteps]:
+    """`rows` are those of `convoy metrics`."""
+    entries = []
+    previous_step = 0
+    for row in rows:
+        values = {
+            name.removeprefix(TRAINING_PREFIX): value
+            for name, value in numbers_of(row).items()
+            if name.startswith(TRAINING_PREFIX)
+        }
+        if "loss" not in values:
+            continue
+        step = row["step"]
+        loss = values.pop("loss")
+        learning_rate = row.get("learning_rate") or 0.0
+        entries.append(TrainedSteps(step, step - previous_step, loss, learning_rate, values))
+        previous_step = step
+    return entries
+
+
+@torch.no_grad()
+def load_without_ranks(
+    tensors: Tensors, model: nn.Module, optimizer: Any, schedulers: list[Any]
+) -> None:
+    """Loads what `loss.state` has saved."""
+    entries = model.state_dict()
+    own = {
+        "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
+        "optimizer": optimizer.state_dict(),
+        "schedulers": [scheduler.state_dict() for scheduler in schedulers],
+    }
+    decoder = Decoder(tensors, next(model.parameters()).device, Encoder(own).objects)
+    stored = decoder.value
+    check_shapes(
+        {MODEL_PREFIX + name: weight for name, weight in tensors_of(model).items()},
+        {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)},
+    )
+    load_entries(model, "", tensors, stored["extra"])
+    for name, buffer in model.named_buffers():
+        if name in stored["buffers"] and not is_expanded(buffer):
+            buffer.copy_(stored["buffers"][name])
+    Flags(model).load_changes(stored["changed_flags"])
+    load_optimizer(optimizer, stored["optimizer"])
+    for scheduler, state in zip(schedulers, stored["schedulers"], strict=True):
+        scheduler.load_state_dict(state)
+    decoder.load_object_states()
+
+
+def tensors_of(model: nn.Module) -> Tensors:
+    return {name: value for name, value in model.state_dict().items() if isinstance(value, Tensor)}
+
+
+def has_same_bytes(weight: Tensor, stored: Tensor | None) -> bool:
+    return stored is not None and torch.equal(host_bytes(weight), host_bytes(stored))
+
+
+def numbers_of(values: dict[str, float | None]) -> dict[str, float]:
+    """JSON has null in place of a number that is not finite."""
+    return {name: math.nan if value is None else value for name, value in values.items()}
+
+
+def warn(headline: str, *hints: str) -> None:
+    """Prints a warning as the CLI would. The rest of the script has the user's terminal."""
+    lines = [f"warning: {headline}", *(f"  hint: {hint}" for hint in hints)]
+    print("\n".join(lines), file=sys.stderr)

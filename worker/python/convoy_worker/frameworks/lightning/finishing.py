@@ -1,0 +1,272 @@
+"""Lets `Trainer.fit()` return the result of a finished job, in the rest of the script.
+
+The Trainer sets training up and ends it as usual. In between, each of the job's kept checkpoints is
+loaded, and offered to the checkpoint callbacks. The loggers then get the job's history.
+
+A *pass* is one of the Trainer's epochs.
+"""
+
+import functools
+import math
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+from convoy_worker.frameworks.job_result import Checkpoint, JobResult, TrainedSteps, warn
+from convoy_worker.frameworks.lightning.hooks import lightning_package
+from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
+from convoy_worker.frameworks.lightning.validation import LOSS_NAMES, metric_name
+from convoy_worker.patches import finishing as patches
+from convoy_worker.script.takeover import TrainerCall
+
+# The hooks in which a script may split its data at random.
+DATA_HOOKS = ("setup", "train_dataloader", "val_dataloader")
+
+
+def finish_fit(call: TrainerCall, original: Callable[..., Any], result: JobResult) -> None:
+    arguments = dict(call.arguments)
+    if not result.has_real_loop:
+        # The job started from no checkpoint, so the script has found one that was written later.
+        arguments["ckpt_path"] = None
+
+    def with_generators_of_call(_name: str, call_hook: Callable[..., Any]) -> Callable[..., Any]:
+        def seed_and_call(trainer: Any, hook_name: str, *rest: Any, **options: Any) -> Any:
+            if hook_name in DATA_HOOKS:
+                call.restore_generators()
+            return call_hook(trainer, hook_name, *rest, **options)
+
+        return seed_and_call
+
+    with (
+        patches.LIGHTNING_HOOKS.wrap(with_generators_of_call),
+        patches.on_instance(patches.LIGHTNING_STAGE, call.trainer, Replay(call, result).run),
+    ):
+        original(call.trainer, **arguments)
+    result.save_returned_weights(call.trainer.lightning_module)
+
+
+class Replay:
+    def __init__(self, call: TrainerCall, result: JobResult) -> None:
+        self.call = call
+        self.trainer = call.trainer
+        self.result = result
+        # The name under which the module logs the metric that Convoy calls "loss".
+        self.loss_name = LOSS_NAMES[0]
+
+    def run(self, _run_stage: Callable[[], None]) -> None:
+        """Replaces the sanity check and the training loop."""
+        trainer = self.trainer
+        loop = trainer.fit_loop
+        if not self.result.has_real_loop:
+            self.find_loss_name(self.run_sanity_check())
+        loop.setup_data()
+        loop.reset()
+        loop.on_run_start()
+        load = self.load_parts
+        if self.result.has_real_loop:
+            from convoy_worker.frameworks.lightning.trainer_state import state_of
+
+            load = functools.partial(self.result.load_state, state=state_of(trainer))
+        for checkpoint in self.result.checkpoints:
+            load(checkpoint)
+            self.offer_checkpoint(is_final=checkpoint.step == self.result.steps)
+        self.result.is_loaded = True
+        self.find_loss_name(list(trainer.callback_metrics))
+        for callback in self.model_checkpoints():
+            self.warn_of_lost_best(callback)
+        self.log_history()
+        loop.restarting = False
+        loop.on_run_end()
+
+    def run_sanity_check(self) -> list[str]:
+        """Returns the names that the validation has logged, if the Trainer has a sanity check."""
+        names: list[str] = []
+
+        def run_and_record(run: Callable[[], Any]) -> None:
+            run()
+            names.extend(self.trainer.callback_metrics)
+
+        validation = self.trainer.fit_loop.epoch_loop.val_loop
+        with patches.on_instance(patches.LIGHTNING_VALIDATION, validation, run_and_record):
+            self.trainer._run_sanity_check()
+        return names
+
+    def find_loss_name(self, logged_names: list[str]) -> None:
+        users = [*self.trainer.callbacks, *self.trainer.lr_scheduler_configs]
+        monitors = [getattr(user, "monitor", None) for user in users]
+        file_names = " ".join(callback.filename or "" for callback in self.model_checkpoints())
+        in_file_names = [name for name in LOSS_NAMES if f"{{{name}" in file_names]
+        for name in [*logged_names, *monitors, *in_file_names]:
+            if isinstance(name, str) and metric_name(name) == "loss":
+                self.loss_name = name
+                return
+
+    def model_checkpoints(self) -> list[Any]:
+        kind = lightning_package(self.trainer.lightning_module).callbacks.ModelCheckpoint
+        return [callback for callback in self.trainer.callbacks if isinstance(callback, kind)]
+
+    def steps_per_pass(self) -> int:
+        if self.result.steps_per_pass:
+            return self.result.steps_per_pass
+        devices = devices_per_node(self.call) * node_count(self.call)
+        batches_per_step = self.trainer.accumulate_grad_batches * devices
+        # A loader without a length has infinitely many batches.
+        batches = min(self.trainer.num_training_batches, self.result.steps * batches_per_step)
+        return math.ceil(batches / batches_per_step)
+
+    def validation_metrics(self, step: int) -> dict[str, float]:
+        """The results of the evaluation after `step`, under the module's own names."""
+        metrics = self.result.evaluations.get(step, {})
+        return {
+            self.loss_name if name == "loss" else name: value for name, value in metrics.items()
+        }
+
+    def training_metrics(self, entry: TrainedSteps) -> dict[str, float]:
+        """Convoy has removed any prefix "train/". A module that logs "val/loss" likely uses it."""
+        prefix = "train/" if "/" in self.loss_name else ""
+        values = dict(entry.values)
+        if not any("loss" in name for name in values):
+            values["loss"] = entry.loss
+        return {
+            name if name.startswith("train") else prefix + name: value
+            for name, value in values.items()
+        }
+
+    def load_parts(self, checkpoint: Checkpoint) -> None:
+        """Loads a checkpoint of the "loss" form, which has none of the Trainer's own state."""
+        trainer = self.trainer
+        schedulers = [config.scheduler for config in trainer.lr_scheduler_configs]
+        optimizer = trainer.optimizers[0]
+        self.result.load_parts(checkpoint, trainer.lightning_module, optimizer, schedulers)
+        self.set_progress(checkpoint.step)
+        earlier = [entry for entry in self.result.training if entry.step <= checkpoint.step]
+        metrics = self.training_metrics(earlier[-1]) if earlier else {}
+        metrics |= self.validation_metrics(checkpoint.step)
+        tensors = {name: torch.tensor(float(value)) for name, value in metrics.items()}
+        trainer.callback_metrics.update(tensors)
+        trainer.logged_metrics.update(tensors)
+        trainer.should_stop = self.result.stopped_early and checkpoint.step == self.result.steps
+
+    def set_progress(self, step: int) -> None:
+        """Sets the loops' counters to their values after `step`, and the pass that it ends."""
+        trainer = self.trainer
+        loop = trainer.fit_loop.epoch_loop
+        earlier_passes, steps_in_pass = divmod(step - 1, self.steps_per_pass())
+        steps_in_pass += 1
+        ends_pass = steps_in_pass == self.steps_per_pass()
+        accumulation = trainer.accumulate_grad_batches
+        pass_batches = min(self.steps_per_pass() * accumulation, trainer.num_training_batches)
+        batches = min(steps_in_pass * accumulation, pass_batches)
+        set_counts(loop.batch_progress, earlier_passes * pass_batches + batches, batches)
+        loop.batch_progress.is_last_batch = ends_pass
+        optimizer_progress = loop.automatic_optimization.optim_progress.optimizer
+        set_counts(optimizer_progress.step, step, steps_in_pass)
+        set_counts(optimizer_progress.zero_grad, step, steps_in_pass)
+        loop._batches_that_stepped = step
+        epochs = trainer.fit_loop.epoch_progress
+        set_counts(epochs, earlier_passes + 1, earlier_passes + 1)
+        # The Trainer also ends a pass that it has stopped in.
+        if not ends_pass and step != self.result.steps:
+            for tracker in (epochs.total, epochs.current):
+                tracker.processed = tracker.completed = earlier_passes
+
+    def offer_checkpoint(self, is_final: bool) -> None:
+        """Calls the checkpoint callbacks as the Trainer did in the loaded step."""
+        trainer = self.trainer
+        module = trainer.lightning_module
+        epochs = trainer.fit_loop.epoch_progress
+        ends_pass = epochs.current.completed == epochs.current.started
+        # These hooks run before the pass counts as completed.
+        for tracker in (epochs.total, epochs.current):
+            tracker.completed -= ends_pass
+        batch_index = trainer.fit_loop.epoch_loop.batch_progress.current.completed - 1
+        for callback in self.model_checkpoints():
+            # Any `train_time_interval` counts as over.
+            callback._last_time_checked = -math.inf
+            callback.on_train_batch_end(trainer, module, None, None, batch_index)
+        for callback in trainer.checkpoint_callbacks:
+            # The job may not have validated in this step.
+            if getattr(callback, "monitor", None) not in (None, *trainer.callback_metrics):
+                continue
+            if trainer.enable_validation:
+                callback.on_validation_end(trainer, module)
+            if ends_pass:
+                callback.on_train_epoch_end(trainer, module)
+        if is_final:
+            for callback in self.model_checkpoints():
+                self.replace_lost_file(callback)
+        for tracker in (epochs.total, epochs.current):
+            tracker.completed += ends_pass
+
+    def replace_lost_file(self, callback: Any) -> None:
+        """Saves the final state if the callback has only steps that the job has not kept."""
+        trainer = self.trainer
+        passes = trainer.current_epoch + 1
+        # The latest step at which the callback would have saved.
+        if callback._every_n_train_steps:
+            due_step = trainer.global_step - trainer.global_step % callback._every_n_train_steps
+        elif callback.every_n_epochs:
+            due_step = trainer.global_step * (passes - passes % callback.every_n_epochs) // passes
+        else:
+            return
+        if callback.monitor:
+            is_lost = due_step > 0 and not callback.best_model_path
+        else:
+            is_lost = callback._last_global_step_saved < due_step
+        if not is_lost or callback.monitor not in (None, *trainer.callback_metrics):
+            return
+        candidates = callback._monitor_candidates(trainer)
+        callback._save_topk_checkpoint(trainer, candidates)
+        callback._save_last_checkpoint(trainer, candidates)
+        if callback._last_global_step_saved == trainer.global_step > due_step:
+            warn(
+                f"{type(callback).__name__} has saved the final step {trainer.global_step}, since "
+                f"the job has no checkpoint of step {due_step}"
+            )
+
+    def warn_of_lost_best(self, callback: Any) -> None:
+        if not callback.monitor or callback.best_model_score is None:
+            return
+        sign = 1 if callback.mode == "max" else -1
+        scores = {}
+        for step in self.result.evaluations:
+            score = self.validation_metrics(step).get(callback.monitor, math.nan)
+            if not math.isnan(score):
+                scores[step] = sign * score
+        kept = [scores.get(checkpoint.step, -math.inf) for checkpoint in self.result.checkpoints]
+        if scores and max(scores.values()) > max(kept):
+            warn(
+                f"step {max(scores, key=scores.__getitem__)} had the best {callback.monitor}, but "
+                f"the job has not kept it. The best kept checkpoint is {callback.best_model_path}",
+                f'before training, set training.best_by = "{metric_name(callback.monitor)}" and '
+                "checkpoints.keep_best = 1",
+            )
+
+    def log_history(self) -> None:
+        trainer = self.trainer
+        rate_monitor = lightning_package(trainer.lightning_module).callbacks.LearningRateMonitor
+        logs_rate = any(isinstance(callback, rate_monitor) for callback in trainer.callbacks)
+        rows: list[tuple[int, dict[str, float]]] = []
+        last_logged = 0
+        for entry in self.result.training:
+            if 0 < trainer.log_every_n_steps <= entry.step - last_logged:
+                last_logged = entry.step
+                metrics = self.training_metrics(entry)
+                if logs_rate and trainer.optimizers:
+                    metrics[f"lr-{type(trainer.optimizers[0]).__name__}"] = entry.learning_rate
+                rows.append((entry.step, metrics))
+        rows += [(step, self.validation_metrics(step)) for step in self.result.evaluations]
+        rows.sort(key=lambda row: row[0])
+        for logger in trainer.loggers:
+            for step, metrics in rows:
+                # Lightning counts both from 0.
+                epoch = (step - 1) // self.steps_per_pass()
+                logger.log_metrics(metrics | {"epoch": epoch}, step=step - 1)
+            logger.save()
+
+
+def set_counts(progress: Any, total: int, current: int) -> None:
+    """Sets all stages of one of Lightning's counters: ready, started and so on."""
+    for tracker, count in ((progress.total, total), (progress.current, current)):
+        vars(tracker).update(dict.fromkeys(vars(tracker), count))
