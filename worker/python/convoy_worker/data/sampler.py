@@ -11,14 +11,23 @@ runs `sampler()` as any rank by activating a temporary `Rank`, whose index `get_
 """
 
 import array
+import contextlib
 import functools
 import hashlib
 import itertools
-import math
-import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
+from convoy_worker.data.draws import (
+    Keys,
+    assumed_batch_size,
+    compact,
+    have_same_samples,
+    index_of,
+    is_batch,
+    length_of,
+    set_epoch,
+)
 from convoy_worker.data.loading import Request
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError
@@ -34,13 +43,13 @@ CACHED_PASSES = 2
 # but is unlikely to during all.
 MAX_SEED_COMPARISONS = 3
 
-# The dataset keys (usually indexes) of one data shard.
-Keys = Sequence[Any]
-
 
 class Sampler:
     """**Invariant:** every pass has `batch_count` batches, which make whole steps. They depend only
     on the job's seed and the epoch. The constructor lists two passes to check the sampler.
+
+    The loop of a Trainer keeps a short last step. Its pass is then *flat*: a single batch of
+    `draws` keys, from which each request takes its part.
     """
 
     def __init__(
@@ -62,8 +71,10 @@ class Sampler:
             self.compared_ranks = sorted({1, data_shards - 1})
         self.seed_ranks = self.find_seed_ranks() if self.compared_ranks else {}
         first_pass = self.list_pass(0)
-        if len(first_pass) < data_shards:
-            drawn = sum(map(len, first_pass))
+        drawn = sum(map(len, first_pass))
+        has_full_shards = all(len(keys) == self.shard_size for keys in first_pass[:-data_shards])
+        self.is_flat = script.runs_trainer_loop and has_full_shards and drawn > 0
+        if len(first_pass) < data_shards and not self.is_flat:
             raise ScriptError(
                 f"the sampler draws {drawn} samples in full batches, too few for a step of "
                 f"{self.shard_size * data_shards}",
@@ -74,14 +85,14 @@ class Sampler:
         self.batch_count = len(first_pass) - len(first_pass) % data_shards
         # The samples in each pass, counting `shard_size` for every batch. Despite the name, this
         # counts samples even if the sampler yields whole batches.
-        self.draws = self.batch_count * self.shard_size
+        self.draws = drawn if self.is_flat else self.batch_count * self.shard_size
         # `self.batches(epoch)` gives the keys of each data shard in that pass.
         self.batches = functools.lru_cache(CACHED_PASSES)(self.list_planned_batches)
         self.check_epoch_order(first_pass)
 
     def check_epoch_order(self, first_pass: list[Keys]) -> None:
         """Checks that the order differs between epochs, but is repeatable for the same epoch."""
-        planned = first_pass[: self.batch_count]
+        planned = self.fit_to_plan(first_pass)
         if self.batches(1) == planned:
             self.report_repeated_order(first_pass)
         # `first_pass` was not cached, so this lists pass 0 a second time.
@@ -165,20 +176,37 @@ class Sampler:
             "add a set_epoch() method to the sampler, or replace its fixed seed with "
             "random.getrandbits(31)"
         )
+        if self.script.follows_trainer and not self.is_cut_off and self.repeats_by_itself():
+            return
         if self.is_cut_off and not self.covers_dataset(batches):
             raise ScriptError(
                 f"{problem}, so the job would never reach the remaining samples", hint=cure
             )
-        self.script.warn(Code.CHANGED_TRAINING, problem, f"if that is not intended, {cure}")
+        self.script.note_change("sampler-order", problem, f"if that is not intended, {cure}")
+
+    def repeats_by_itself(self) -> bool:
+        """Whether one sampler has the same order twice, as it then has under its Trainer."""
+        with Rank(0, []).activated() if self.script.has_ranks else contextlib.nullcontext():
+            sampler = self.create(Seeder(self.seed), 0)
+            orders = []
+            for epoch in range(2):
+                set_epoch(sampler, epoch)
+                orders.append(list(map(repr, itertools.islice(sampler, self.draws))))
+        return orders[0] == orders[1]
 
     def covers_dataset(self, batches: list[Keys]) -> bool:
         """Whether the batches cover the dataset, apart from a remainder too small for a step."""
         indexes = {index for keys in batches if isinstance(keys, array.array) for index in keys}
         return len(indexes) > max(len(self.dataset) - self.shard_size * self.data_shards, 0)
 
-    def request(self, epoch: int, position: int) -> Request:
-        """The request for the data shard at `position`, which counts samples within the pass."""
-        keys = self.batches(epoch)[position // self.shard_size]
+    def request(self, epoch: int, position: int, samples: int = 0) -> Request:
+        """The request for the data shard at `position`, which counts samples within the pass.
+        `samples` is its planned size, if that may be less than `shard_size`.
+        """
+        if self.is_flat:
+            keys = self.batches(epoch)[0][position : position + (samples or self.shard_size)]
+        else:
+            keys = self.batches(epoch)[position // self.shard_size]
         if isinstance(keys, array.array):
             return Request(is_training=True, epoch=epoch, indexes=keys.tolist(), position=position)
         # These keys are not plain indexes. The dataset gets the keys, and reports show `indexes`.
@@ -204,12 +232,25 @@ class Sampler:
                 hint="draw more, or lower training.global_batch",
                 code=Code.BATCH_SIZE,
             )
-        if len(batches) // self.data_shards != self.batch_count // self.data_shards:
-            self.script.warn(
-                Code.CHANGED_TRAINING,
+        if self.is_flat:
+            has_same_length = sum(map(len, batches)) == self.draws
+        else:
+            has_same_length = (
+                len(batches) // self.data_shards == self.batch_count // self.data_shards
+            )
+        if not has_same_length:
+            self.script.note_change(
+                "sampler-length",
                 "the length of the sampler varies: each epoch is truncated or padded with repeats "
                 "to match the first",
             )
+        return self.fit_to_plan(batches)
+
+    def fit_to_plan(self, batches: list[Keys]) -> list[Keys]:
+        """Truncates a pass, or pads it with repeats."""
+        if self.is_flat:
+            keys = itertools.chain.from_iterable(itertools.cycle(batches))
+            return [compact(itertools.islice(keys, self.draws))]
         return list(itertools.islice(itertools.cycle(batches), self.batch_count))
 
     def list_pass(self, epoch: int) -> list[Keys]:
@@ -232,8 +273,8 @@ class Sampler:
             return whole
         by_rank = [list_as_rank(index, self.data_shards) for index in range(self.data_shards)]
         if all(have_same_samples(by_rank[0], by_rank[index]) for index in self.compared_ranks):
-            self.script.warn(
-                Code.CHANGED_TRAINING,
+            self.script.note_change(
+                "sampler-seed",
                 "the sampler gives ranks 0 and 1 the same samples, since it has the same seed on "
                 "all ranks",
                 "to draw independently, seed its generator with random.getrandbits(31) + "
@@ -297,7 +338,9 @@ class Sampler:
         size = assumed_batch_size(sampler)
         if size is None:
             # Assume that the order suits the batch size that the script states elsewhere.
-            if stated_loader_batch(self.script) != self.shard_size:
+            is_split = stated_loader_batch(self.script) != self.shard_size
+            # The adapter of a Trainer's loop cuts a shard into the script's own batches again.
+            if is_split and not self.script.runs_trainer_loop:
                 self.script.warn(
                     Code.CHANGED_TRAINING,
                     "the sampler yields single indexes, not batches, so Convoy groups them into "
@@ -305,6 +348,8 @@ class Sampler:
                     "such as several images of each class for a triplet loss",
                     "to keep them together, use BatchSampler(sampler, SIZE, drop_last=True)",
                 )
+            return
+        if self.script.runs_trainer_loop and self.shard_size % size == 0:
             return
         need("training.global_batch", size * self.data_shards)
         if size != self.shard_size:
@@ -317,9 +362,16 @@ class Sampler:
             )
 
     def cut_into_batches(self, draws: Iterator[Any]) -> list[Keys]:
-        # Zipping one iterator with itself groups its keys into batches, and drops an incomplete
-        # last one.
-        return [compact(keys) for keys in zip(*[draws] * self.shard_size, strict=False)]
+        batches = []
+        while keys := compact(itertools.islice(draws, self.shard_size)):
+            batches.append(keys)
+        return self.without_short_end(batches)
+
+    def without_short_end(self, batches: list[Keys]) -> list[Keys]:
+        """Drops an incomplete last batch, unless the loop of a Trainer trains on it."""
+        if self.script.runs_trainer_loop or not batches or len(batches[-1]) == self.shard_size:
+            return batches
+        return batches[:-1]
 
     def take_batches(self, draws: Iterator[Any]) -> list[Keys]:
         """Each batch is one data shard, as under DDP."""
@@ -341,56 +393,4 @@ class Sampler:
                 hint=f"set training.global_batch = {size * self.data_shards}",
                 code=Code.BATCH_SIZE,
             )
-        return batches if len(batches[-1]) == size else batches[:-1]
-
-
-def have_same_samples(first: list[Keys], second: list[Keys]) -> bool:
-    """Compares only the sample indexes, since keys may differ in other parts, such as the rank."""
-    return all(
-        list(map(index_of, first_keys)) == list(map(index_of, second_keys))
-        for first_keys, second_keys in zip(first, second, strict=False)
-    )
-
-
-def assumed_batch_size(sampler: Any) -> int | None:
-    """The sampler's `batch_size`, or `p * k` for a sampler of p classes with k images each."""
-    for names in (["batch_size"], ["p", "k"], ["P", "K"]):
-        factors: list[Any] = [getattr(sampler, name, None) for name in names]
-        if all(type(factor) is int and factor > 0 for factor in factors):
-            return math.prod(factors)
-    return None
-
-
-def set_epoch(sampler: Any, epoch: int) -> None:
-    """Also reaches the sampler inside a batch sampler."""
-    if hasattr(sampler, "set_epoch"):
-        sampler.set_epoch(epoch)
-    elif hasattr(sampler, "sampler"):
-        set_epoch(sampler.sampler, epoch)
-
-
-def length_of(sampler: Any) -> int | None:
-    try:
-        return len(sampler)
-    except (TypeError, NotImplementedError, OverflowError):
-        return None
-
-
-def is_batch(draw: Any) -> bool:
-    """Whether `draw` is a whole batch. A tuple is a single key, for example into two datasets."""
-    return isinstance(draw, list) or getattr(draw, "ndim", 0) > 0
-
-
-def compact(keys: Iterable[Any]) -> Keys:
-    """Stores the keys in an array if they are all non-negative integers, and else in a list."""
-    keys = list(keys)
-    try:
-        return array.array("Q", map(operator.index, keys))
-    except (TypeError, OverflowError):
-        return keys
-
-
-def index_of(key: Any) -> int:
-    """The sample index under which reports list `key`: its first non-negative integer, or 0."""
-    parts = key if isinstance(key, tuple) else [key]
-    return next((int(part) for part in parts if hasattr(part, "__index__") and part >= 0), 0)
+        return self.without_short_end(batches)

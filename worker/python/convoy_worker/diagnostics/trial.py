@@ -226,6 +226,7 @@ class Trial:
                 f"uploaded: {list_names(outside)}. To include them, set python.project to a folder "
                 "that contains them"
             )
+        script.refusals.warn_of_unused_names(script.warn)
         if self.is_validation_random():
             script.warn(
                 Code.NONDETERMINISTIC,

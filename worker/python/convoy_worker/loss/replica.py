@@ -28,8 +28,11 @@ from convoy_worker.loss.buffers import Buffers
 from convoy_worker.loss.collectives import CollectiveCheck, join_world_of_one
 from convoy_worker.loss.gradients import GradientSums
 from convoy_worker.loss.state import State
-from convoy_worker.process.errors import explaining_sizes
+from convoy_worker.process.errors import Code, explaining_sizes
 from convoy_worker.process.heap import Heap
+from convoy_worker.process.needed_keys import need
+from convoy_worker.script.contract import follows_trainer
+from convoy_worker.script.terms import STEP_FORM_CURE
 from convoy_worker.state.optimization import Optimization
 from convoy_worker.tensors.packing import Tensors
 from convoy_worker.training.logged_values import ShardValues, read_with_values
@@ -53,7 +56,14 @@ class LossReplica(Replica):
 
     def join_world(self, script: Path) -> None:
         join_world_of_one()
-        self.collectives = CollectiveCheck(script, self.data_shards, self.warning_log.warn)
+        self.collectives = CollectiveCheck(script, self.data_shards, self.warn_of_shards)
+
+    def warn_of_shards(self, code: Code, headline: str, *hints: str) -> None:
+        """Warns of a difference that ranks would avoid. A Trainer gets them with its own loop."""
+        if follows_trainer(self.python):
+            need("python.form", "step")
+            hints = (STEP_FORM_CURE,)
+        self.warning_log.warn(code, headline, *hints)
 
     def adapt_script(self) -> None:
         """Lets a framework's adapter warn about the collectives that it replaces."""
@@ -71,7 +81,7 @@ class LossReplica(Replica):
         """Returns the tensors that a step all-reduces after the gradient buckets."""
         plain = uncompiled(self.model)
         self.buffers = Buffers(plain, self.device)
-        self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warning_log.warn)
+        self.buffer_check = BufferCheck(self.buffers, self.data_shards, self.warn_of_shards)
         self.heap = Heap()
         self.gradients = GradientSums(self.optimization.trained, self.device, self.is_bitwise)
         self.state = State(

@@ -22,10 +22,6 @@ from typing import Any
 import convoy_native
 import torch
 from torch import Tensor
-from torch.optim.optimizer import (
-    register_optimizer_step_post_hook,
-    register_optimizer_step_pre_hook,
-)
 
 from convoy_worker.data.datasets import BatchSource
 from convoy_worker.distributed import data_parallel, pending_gradients
@@ -35,21 +31,23 @@ from convoy_worker.distributed.process_group import join_world, warn_of_global_r
 from convoy_worker.distributed.rank import Rank, World
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.heap import Heap
-from convoy_worker.process.job_code import calling_line
+from convoy_worker.ranks import optimizer_hooks
 from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.ranks.fork import load_with_own_schedules
-from convoy_worker.ranks.libraries import installation
+from convoy_worker.ranks.libraries import accelerate, installation
 from convoy_worker.ranks.local_ranks import LocalRank, LocalRanks
 from convoy_worker.ranks.readout import Readout
 from convoy_worker.ranks.shorthand import Shorthand
 from convoy_worker.ranks.snapshot import Recipe, Update
 from convoy_worker.ranks.state import Captured
 from convoy_worker.ranks.step import RankProgress, StepResult, TrainedStep, Work, parse_result
+from convoy_worker.ranks.trainer_loop import TrainerLoopReplica
+from convoy_worker.script.contract import follows_trainer
 from convoy_worker.state.encoding import JSON_NAME
 from convoy_worker.tensors.compilation import turn_off_cuda_graphs
 from convoy_worker.tensors.gpu import Downloads
 from convoy_worker.tensors.packing import Tensors
-from convoy_worker.training.replica import AUTOCAST_TYPES, Replica
+from convoy_worker.training.replica import AUTOCAST_TYPES
 
 # The JSON part of a rank's state is encoded and sent in every step, so warn if it exceeds this
 # size.
@@ -61,21 +59,24 @@ PENDING_NOTE = (
 )
 
 
-class RankReplica(Replica):
+class RankReplica(TrainerLoopReplica):
     def join_world(self, script: Path) -> None:
         warn = self.warning_log.warn
         join_world(World(self.data_shards, self.device, self.is_bitwise, script, warn))
         data_parallel.install()
         if self.device.type != "cpu" and self.data_shards > 1:
             turn_off_cuda_graphs(warn)
-        installation.install(has_own_loop=self.python.get("form") == "step")
+        has_own_loop = self.python.get("form") == "step"
+        if has_own_loop and follows_trainer(self.python):
+            accelerate.hide_ranks()
+        installation.install(has_own_loop)
 
     def adapt_script(self) -> None:
         # A script in the "loss" form defines `loss()`; `Shorthand` supplies `setup()` and `step()`.
         self.shorthand = Shorthand(self) if self.script.form == "loss" else None
+        self.connect_hooks()
         warn_of_global_ranks(self.script.modules())
-        register_optimizer_step_pre_hook(self.before_update)
-        register_optimizer_step_post_hook(after_update)
+        optimizer_hooks.install(self)
 
     def build_model(self) -> dict[str, Any]:
         if self.datasets.validation_samples or self.script.has_data:
@@ -203,13 +204,15 @@ class RankReplica(Replica):
         trace: list[str] = []
         first.rank.trace = trace if traces_rank_zero and first.rank.index == 0 else None
         try:
-            results = self.compute(works, step, peers)
+            with self.training_step(step):
+                results = self.compute(works, step, peers)
         except MissingRank:
             # This happens only in the trial run of `convoy validate`, which has no other ranks.
             # Report the step as skipped.
             return TrainedStep([math.nan], [], [], False, 0.0, [])
         finally:
             first.rank.is_shadow = False
+        wants_to_stop = any(self.script.wants_to_stop(work.local.state.root) for work in works)
         captured = self.capture(works)
         # `prepare` waits for all of these at once.
         downloads = Downloads()
@@ -220,7 +223,10 @@ class RankReplica(Replica):
         # In "fast" mode, a shadow's private part may differ from that of the real rank 0, which
         # the snapshot gets. The shadow then stays invalid, and is restored before the next step.
         self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]
-        return readout.finish(first.rank.learning_rate or 0.0, trace)
+        trained = readout.finish(first.rank.learning_rate or 0.0, trace)
+        return trained._replace(
+            validation_seconds=self.validation_seconds(), wants_to_stop=wants_to_stop
+        )
 
     def capture(self, works: list[Work]) -> dict[int, Captured]:
         captured = {}
@@ -262,6 +268,7 @@ class RankReplica(Replica):
         for local in self.stepped:
             self.ranks.mark_committed(local)
         self.stepped = []
+        self.save_logged_images()
 
     def skip(self) -> None:
         """Discards a non-finite step, and the gradients that earlier steps have accumulated."""
@@ -313,7 +320,8 @@ class RankReplica(Replica):
             return self.shorthand.step(work.local, work.batch, progress, work.samples)
         dtype = AUTOCAST_TYPES.get(self.training["precision"])
         autocast: contextlib.AbstractContextManager[Any]
-        if dtype:
+        # A Trainer applies the precision itself.
+        if dtype and not self.script.runs_trainer_loop:
             # Disable the weight cache, which would be stale after an update inside the step.
             autocast = torch.autocast(self.device.type, dtype, cache_enabled=False)
         else:
@@ -321,18 +329,6 @@ class RankReplica(Replica):
         with autocast:
             returned = self.script.call("step", work.local.state.root, work.batch, progress)
         return parse_result(returned, work.samples, self.warning_log.warn)
-
-    def before_update(self, optimizer: Any, *_: Any) -> None:
-        """A hook before every optimizer's `step()`."""
-        rank = Rank.current
-        rank.note_learning_rate(optimizer)
-        if rank.is_in_step and self.ranks.built[rank.index].state.lacks_moments_of(optimizer):
-            line = calling_line(self.script.path)
-            self.warning_log.warn(
-                Code.UNSAVED_STATE,
-                f"the {type(optimizer).__name__} in {line} is not saved in checkpoints",
-                "if it is used across steps, add it to the dict that setup() returns",
-            )
 
     def end_step(self, local: LocalRank) -> None:
         rank = local.rank
@@ -380,9 +376,3 @@ class RankReplica(Replica):
 
     def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
         self.ranks.snapshot.metrics = dict(sorted(metrics.items()))
-
-
-def after_update(optimizer: Any, *_: Any) -> None:
-    pending_gradients.mark_as_used(optimizer)
-    if Rank.current.is_in_step and optimizer not in Rank.current.updated:
-        Rank.current.updated.append(optimizer)

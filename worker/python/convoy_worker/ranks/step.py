@@ -45,6 +45,9 @@ class TrainedStep(NamedTuple):
     learning_rate: float
     # Digests of what rank 0 contributed to each collective, if they were requested.
     trace: list[str]
+    # The time that this worker has spent validating inside the step, if it did.
+    validation_seconds: float | None = None
+    wants_to_stop: bool = False
 
 
 class StepResult(NamedTuple):

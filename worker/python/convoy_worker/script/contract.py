@@ -5,7 +5,9 @@ A script has one of two *forms*. In the "loss" form it defines `model()`, `loss(
 form, and the script does in the second. The *spec* is the job's TOML configuration.
 """
 
+import difflib
 import inspect
+import types
 from typing import Any
 
 from torch import nn
@@ -62,6 +64,21 @@ def contract_for(python: dict[str, Any]) -> dict[str, tuple[str, ...]]:
     if python.get("report"):
         contract.update(REPORT_FUNCTION)
     return contract
+
+
+def follows_trainer(python: dict[str, Any]) -> bool:
+    """Whether a spec's script starts a Trainer, under the rules of edition 2 or later."""
+    return bool(python.get("main") and python.get("edition", 1) > 1)
+
+
+def misspelled_functions(module: types.ModuleType, undefined: list[str]) -> dict[str, str]:
+    """Maps each of the module's own functions to the name in `undefined` that it resembles."""
+    found = {}
+    for name, value in vars(module).items():
+        similar = difflib.get_close_matches(name, undefined, n=1, cutoff=0.75)
+        if similar and inspect.isfunction(value) and value.__module__ == module.__name__:
+            found[name] = similar[0]
+    return found
 
 
 def is_function(value: object) -> bool:

@@ -43,10 +43,13 @@ class Hooks:
         # Runs a short validation, from which Convoy learns the names of the metrics at the start.
         # The rank is alone, and is discarded afterwards.
         self.sample_metrics: Callable[[State], dict[str, float]] = lambda _state: {}
-        # The number of samples of a whole validation.
+        # The number of samples of a whole validation. With 0, `step_metrics` is not called.
         self.step_validation_samples = 0
         # Set for a script with ranks. An adapter calls this before each validation batch. It counts
         # as progress, and the rest of the step counts as evaluation time.
         self.note_validation_batch: Callable[[], None] = lambda: None
+        # Set for a script with ranks. Takes a name, and an image as `report()` may return it. Those
+        # of rank 0 become the job's images once their step is committed.
+        self.log_image: Callable[[str, Any], None] = lambda _name, _image: None
         # Asked for each rank right after its step. If any says so, the job ends with that step.
         self.wants_to_stop: Callable[[State], bool] = lambda _state: False

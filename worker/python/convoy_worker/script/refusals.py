@@ -8,6 +8,7 @@ calls `enforce` once the script has loaded.
 import json
 
 from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.warning_log import Warn
 
 
 class Refusals:
@@ -48,5 +49,10 @@ class Refusals:
         error.causes = [change for name in refused for change in self.found[name]]
         return error
 
-    def unused_names(self) -> list[str]:
-        return [name for name in self.accepted if name not in self.found]
+    def warn_of_unused_names(self, warn: Warn) -> None:
+        if unused := [name for name in self.accepted if name not in self.found]:
+            warn(
+                Code.INVALID_VALUE,
+                f"python.accept lists {json.dumps(unused)}, but the check found no such feature",
+                "correct the name, or remove it",
+            )

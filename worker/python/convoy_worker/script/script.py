@@ -10,7 +10,6 @@ such a script runs as `__main__` until it starts its Trainer.
 """
 
 import copy
-import difflib
 import inspect
 import json
 import sys
@@ -34,7 +33,9 @@ from convoy_worker.script.contract import (
     TRAINING_FUNCTIONS,
     accepts,
     contract_for,
+    follows_trainer,
     is_function,
+    misspelled_functions,
 )
 from convoy_worker.script.hooks import Hooks
 from convoy_worker.script.importing import PORTING_CURE, import_script, trains_at_import
@@ -99,6 +100,9 @@ class Script(Hooks):
         self.refusals = Refusals(python.get("accept", []))
         self.arguments: list[str] = python.get("arguments", [])
         self.is_main: bool = python.get("main", False)
+        self.follows_trainer = follows_trainer(python)
+        # Whether each rank runs the loop of the script's own Trainer.
+        self.runs_trainer_loop = self.follows_trainer and self.form == "step"
         arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
         self.command_line = CommandLine([str(path), *arguments])
         # `trainer_call` is the intercepted call that starts a Trainer, if the import made one.
@@ -149,6 +153,7 @@ class Script(Hooks):
                 hint=[
                     "check that the script calls the function that trains, such as main()",
                     "check python.arguments for a flag such as --do_train",
+                    "if the script skips training when its checkpoint exists, move that file away",
                 ],
             )
         elif self.may_need_main():
@@ -189,6 +194,13 @@ class Script(Hooks):
             self.warn(Code.CHANGED_TRAINING, what_changes, *hints)
         else:
             self.refusals.add(name, what_changes, hints)
+
+    def note_change(self, name: str, what_changes: str, *hints: str) -> None:
+        """Like `refuse_unless_accepted`, but only warns a script that was written for Convoy."""
+        if self.is_main:
+            self.refuse_unless_accepted(name, what_changes, *hints)
+        else:
+            self.warn(Code.CHANGED_TRAINING, what_changes, *hints)
 
     def defines(self, names: Iterable[str]) -> bool:
         """Whether the script has all these functions, whatever its spec says."""
@@ -335,23 +347,11 @@ class Script(Hooks):
                     f"({', '.join(self.contract[name])})"
                 )
         if not self.is_main:
-            self.warn_of_similar_names()
-
-    def warn_of_similar_names(self) -> None:
-        undefined = [name for name in self.contract if name not in self.functions]
-        for name, value in vars(self.module).items():
-            similar = difflib.get_close_matches(name, undefined, n=1, cutoff=0.75)
-            if (
-                similar
-                and name not in self.contract
-                and inspect.isfunction(value)
-                and value.__module__ == self.module.__name__
-            ):
-                self.warn(
-                    Code.CHANGED_TRAINING,
-                    f"Convoy does not call {name}()",
-                    f"did you mean {similar[0]}()?",
-                )
+            undefined = [name for name in self.contract if name not in self.functions]
+            for name, similar in misspelled_functions(self.module, undefined).items():
+                if name not in self.contract:
+                    problem = f"Convoy does not call {name}()"
+                    self.warn(Code.CHANGED_TRAINING, problem, f"did you mean {similar}()?")
 
     def check_parameters(self) -> None:
         for name in self.parameters:

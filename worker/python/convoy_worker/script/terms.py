@@ -32,6 +32,7 @@ class Terms(NamedTuple):
     step_hook: str | None
 
 
+STEP_FORM_CURE = 'to run the loop of the script\'s Trainer, set python.form = "step"'
 LIGHTNING_STEP_CURE = "compute such values from self.global_step or self.current_epoch"
 HUGGING_FACE_STEP_CURE = "compute such values from the Trainer's state.global_step"
 

@@ -13,6 +13,7 @@ from convoy_worker.data.samples import SampleResults, sample_results
 from convoy_worker.process.errors import Code, ScriptError, list_names, return_cures
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
+from convoy_worker.script.terms import STEP_FORM_CURE
 
 
 def build_model(script: Script) -> nn.Module:
@@ -34,12 +35,14 @@ def build_model(script: Script) -> nn.Module:
     if not script.has_ranks and any(
         isinstance(module, nn.SyncBatchNorm) for module in model.modules()
     ):
-        need("python.ranks", True)
-        script.warn(
-            Code.CHANGED_TRAINING,
-            "SyncBatchNorm sees only one data shard, like plain BatchNorm",
-            "to use whole-batch statistics, set python.ranks = true",
-        )
+        if script.follows_trainer:
+            need("python.form", "step")
+            cure = STEP_FORM_CURE
+        else:
+            need("python.ranks", True)
+            cure = "to use whole-batch statistics, set python.ranks = true"
+        problem = "SyncBatchNorm sees only one data shard, like plain BatchNorm"
+        script.warn(Code.CHANGED_TRAINING, problem, cure)
     enter_training_mode(script, model)
     return model
 
@@ -51,7 +54,9 @@ def enter_training_mode(script: Script, model: nn.Module) -> None:
     in_eval_mode = [
         f"model.{name}" for name, module in model.named_modules() if not module.training
     ]
-    if model.training and in_eval_mode:
+    if model.training and in_eval_mode and script.follows_trainer:
+        script.notes.append(f"{list_names(in_eval_mode)} will train in eval mode")
+    elif model.training and in_eval_mode:
         script.warn(
             Code.CHANGED_TRAINING,
             f"{list_names(in_eval_mode)} will train in eval mode",

@@ -16,7 +16,7 @@ import platform
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -44,21 +44,17 @@ from convoy_worker.tensors.compilation import never_run_uncompiled, prefer_nativ
 from convoy_worker.tensors.gpu import digest_on
 from convoy_worker.tensors.kernel_settings import KernelSettings
 from convoy_worker.tensors.packing import Tensors
+from convoy_worker.training import kept_metrics
+from convoy_worker.training.debugging import Debugging
 from convoy_worker.training.evaluation import Evaluation
 from convoy_worker.training.loss_form import split_result
 from convoy_worker.training.progress import Progress
 from convoy_worker.training.reports import save_images
 
-if TYPE_CHECKING:
-    from convoy_worker.script.debugger import Debugger
-
 AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
 
 
-class Replica(ABC):
-    # Set for one step of `convoy replay --pdb`.
-    debugger: "Debugger | None" = None
-
+class Replica(Debugging, ABC):
     def __init__(
         self,
         spec: dict[str, Any],
@@ -191,6 +187,14 @@ class Replica(ABC):
             self.datasets.validation_samples,
         ]
 
+    def step_validation_samples(self) -> int:
+        """0 unless the script validates inside its steps."""
+        return self.script.step_validation_samples if self.script.step_metrics else 0
+
+    def set_pass(self, steps: int, last_shard_sizes: list[int]) -> None:
+        self.script.steps_per_pass = steps
+        self.script.last_shard_sizes = last_shard_sizes
+
     def build(
         self, steps_per_epoch: int, steps: int, loader_processes: int, size_hint: str | None
     ) -> list[Tensor]:
@@ -202,10 +206,11 @@ class Replica(ABC):
         datasets.size_hint = size_hint
         self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
         self.steps = script.steps = steps
-        script.steps_per_pass = self.sample_counts()[0] // self.training["global_batch"]
-        script.last_shard_sizes = [
-            self.training["global_batch"] // self.data_shards
-        ] * self.data_shards
+        if not script.steps_per_pass:  # OLD-PROGRAMS
+            batch = self.training["global_batch"]
+            self.set_pass(
+                self.sample_counts()[0] // batch, [batch // self.data_shards] * self.data_shards
+            )
         roots = self.build_model()
         script.command_line.warn_if_unread(script.warn)
         self.evaluation = Evaluation(script, self.device)
@@ -238,10 +243,10 @@ class Replica(ABC):
         """Starts loading these samples, without waiting. Pass the result to `fetch`."""
         return self.submit(Request(is_training, epoch, indexes))
 
-    def request_draws(self, epoch: int, position: int) -> tuple[Batch, list[int]]:
+    def request_draws(self, epoch: int, position: int, samples: int = 0) -> tuple[Batch, list[int]]:
         """Requests the sampler's batch at `position` of an epoch. Also returns its indexes."""
         assert self.sampler
-        request = self.sampler.request(epoch, position)
+        request = self.sampler.request(epoch, position, samples)
         return self.submit(request), request.indexes
 
     def submit(self, request: Request) -> Batch:
@@ -270,6 +275,13 @@ class Replica(ABC):
     def warn(self, code: str, headline: str, hints: list[str]) -> None:
         self.warning_log.warn(Code(code), headline, *hints)
 
+    def refusal(self) -> str | None:
+        error = self.script.refusals.error()
+        return error.diagnostic_json() if error else None
+
+    def enforce_refusals(self) -> None:
+        self.script.refusals.enforce()
+
     def fetch(self, source: BatchSource) -> Any:
         """Waits for the batch, and returns a new copy of it on the device."""
         try:
@@ -281,26 +293,6 @@ class Replica(ABC):
                 with self.debugger.examining_exceptions("the dataset"):
                     self.datasets.load(source.request)
             raise
-
-    def attach_debugger(self, shard: int, terminal: str) -> None:
-        # Import lazily, because importing `pdb` changes how Python reads its input.
-        from convoy_worker.script.debugger import Debugger
-
-        self.debugger = Debugger(self.script.path, shard, terminal)
-
-    def close_debugger(self) -> bool:
-        """Returns whether the user has ended the step early."""
-        assert self.debugger
-        return self.debugger.close()
-
-    def debugging(self, shard: int) -> contextlib.AbstractContextManager[None]:
-        """A context around the script's work on a data shard, in which a debugger may stop."""
-        return self.debugger.watching_shard(shard) if self.debugger else contextlib.nullcontext()
-
-    def debugging_exceptions(self, subject: str) -> contextlib.AbstractContextManager[None]:
-        if self.debugger:
-            return self.debugger.examining_exceptions(subject)
-        return contextlib.nullcontext()
 
     def digest(self, tensors: Iterable[Tensor]) -> str:
         return digest_on(self.device, tensors)
@@ -371,6 +363,16 @@ class Replica(ABC):
         results = self.evaluation.merge(exports)
         self.check_monitors(list(results))
         return list(results.items())
+
+    def choose_metrics(self, names: list[str], max_count: int, max_bytes: int) -> list[str]:
+        chosen = kept_metrics.choose(self.script, names, self.monitors(), max_count, max_bytes)
+        self.metric_names = chosen
+        return chosen
+
+    def save_metrics(self, steps: int, metrics: list[tuple[str, float]]) -> None:
+        # `convoy finish` needs these files for every script with a Trainer.
+        if self.script.is_main or any(name not in self.metric_names for name, _ in metrics):
+            kept_metrics.save(self.script, steps, self.progress(steps - 1).epoch, dict(metrics))
 
     def check_monitors(self, names: list[str]) -> None:
         for monitor in self.monitors():

@@ -5,6 +5,7 @@ all-reduces of the workers, which it can kill at any of them. There are no evalu
 """
 
 import functools
+import itertools
 import json
 import multiprocessing
 import os
@@ -64,31 +65,57 @@ class Worker:
         training = spec["training"]
         self.exchange = Exchange(connection)
         self.shards = training["data_shards"]
-        self.shard_size = training["global_batch"] // self.shards
         self.replica = interface.import_script(json.dumps(spec), True, False, None, self.shards)
-        self.steps_per_epoch = self.replica.sample_counts()[0] // training["global_batch"]
+        self.batches = self.plan_batches(training)
+        self.steps_per_epoch = len(self.batches)
         steps = self.steps_per_epoch * training["epochs"]
+        last_sizes = [len(self.positions(-1, shard)) for shard in range(self.shards)]
+        self.replica.set_pass(self.steps_per_epoch, last_sizes)
         self.replica.build(self.steps_per_epoch, steps, 0, None)
+
+    def plan_batches(self, training):
+        """The positions of each step of a pass, as in `common/src/partition.rs`."""
+        samples, size = self.replica.sample_counts()[0], training["global_batch"]
+        is_short = self.replica.script.runs_trainer_loop and not training.get("drop_last")
+        if not is_short or size == self.shards > 1:
+            samples -= samples % size
+        starts = list(range(0, samples, size))
+        if self.shards > 1 and samples % size and len(starts) > 1:
+            minimum = min(2 * self.shards, (size + samples % size) // 2)
+            starts[-1] = min(starts[-1], samples - minimum)
+        return [range(*bounds) for bounds in itertools.pairwise([*starts, samples])]
+
+    def positions(self, step, shard):
+        batch = self.batches[step % len(self.batches)]
+        return batch[len(batch) * shard // self.shards : len(batch) * (shard + 1) // self.shards]
 
     def batch(self, step, shard):
         """Without a sampler, the samples come in their order."""
-        epoch, step_in_epoch = divmod(step, self.steps_per_epoch)
-        position = (step_in_epoch * self.shards + shard) * self.shard_size
+        epoch = step // self.steps_per_epoch
+        positions = self.positions(step, shard)
         if self.replica.sampler:
-            return self.replica.request_draws(epoch, position)[0]
-        indexes = list(range(position, position + self.shard_size))
-        return self.replica.request_batch(True, epoch, indexes)
+            return self.replica.request_draws(epoch, positions.start, len(positions))[0]
+        return self.replica.request_batch(True, epoch, list(positions))
 
     def train(self, step, shards, group_number):
         self.exchange.number = group_number
         self.replica.own_ranks(shards)
-        batches = [(shard, self.batch(step, shard), self.shard_size) for shard in shards]
+        batches = [
+            (shard, self.batch(step, shard), len(self.positions(step, shard))) for shard in shards
+        ]
         try:
-            self.replica.train(step, batches, False, False, self.exchange)
+            self.latest = self.replica.train(step, batches, False, False, self.exchange)
         except convoy_native.GroupBroken:
             self.replica.roll_back()
         else:
             self.replica.commit()
+
+    def wants_to_stop(self):
+        return self.latest.wants_to_stop
+
+    def step_metrics(self):
+        metrics = self.replica.step_metrics(next(iter(self.replica.ranks.built)))
+        return metrics and dict(metrics)
 
     def save(self):
         return pack(self.replica.state_tensors("")).numpy()
@@ -194,6 +221,13 @@ class Group:
 
     def warnings(self):
         return self.workers[0].call("warnings")
+
+    def wants_to_stop(self):
+        return any(worker.call("wants_to_stop") for worker in self.workers)
+
+    def step_metrics(self):
+        """What the validation in the latest step has measured, or None."""
+        return self.workers[-1].call("step_metrics")
 
     def draws(self, epoch=0):
         """The keys of each data shard of an epoch, in the order of the steps."""

@@ -1,0 +1,36 @@
+"""Watches every optimizer's `step()` in a script with ranks."""
+
+from typing import Any
+
+from torch.optim.optimizer import (
+    register_optimizer_step_post_hook,
+    register_optimizer_step_pre_hook,
+)
+
+from convoy_worker.distributed import pending_gradients
+from convoy_worker.distributed.rank import Rank
+from convoy_worker.process.errors import Code
+from convoy_worker.process.job_code import calling_line
+from convoy_worker.ranks.trainer_loop import TrainerLoopReplica
+
+
+def install(replica: TrainerLoopReplica) -> None:
+    def before_update(optimizer: Any, *_: Any) -> None:
+        rank = Rank.current
+        rank.note_learning_rate(optimizer)
+        if rank.is_in_step and replica.ranks.built[rank.index].state.lacks_moments_of(optimizer):
+            line = calling_line(replica.script.path)
+            replica.warning_log.warn(
+                Code.UNSAVED_STATE,
+                f"the {type(optimizer).__name__} in {line} is not saved in checkpoints",
+                "if it is used across steps, add it to the dict that setup() returns",
+            )
+
+    register_optimizer_step_pre_hook(before_update)
+    register_optimizer_step_post_hook(after_update)
+
+
+def after_update(optimizer: Any, *_: Any) -> None:
+    pending_gradients.mark_as_used(optimizer)
+    if Rank.current.is_in_step and optimizer not in Rank.current.updated:
+        Rank.current.updated.append(optimizer)

@@ -1,0 +1,114 @@
+"""The part of a `RankReplica` that serves a script whose step runs the loop of its own Trainer.
+Such a step may validate, log images and stop the job; see `script.hooks`.
+"""
+
+import contextlib
+import functools
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import convoy_native
+
+from convoy_worker.distributed.lockstep import Task
+from convoy_worker.distributed.rank import Rank
+from convoy_worker.ranks.evaluation import run_alone
+from convoy_worker.ranks.local_ranks import LocalRanks
+from convoy_worker.training.evaluation import as_number, standard_name
+from convoy_worker.training.kept_metrics import require_ranking_metric
+from convoy_worker.training.replica import Replica
+from convoy_worker.training.reports import save_images
+
+
+class TrainerLoopReplica(Replica):
+    ranks: LocalRanks
+    # Its `check` counts as progress. None until the worker has joined a group.
+    link: "convoy_native.Link | None" = None
+    # False while a check runs a step, which is never committed.
+    is_training = False
+
+    def connect_hooks(self) -> None:
+        self.script.note_validation_batch = self.note_validation_batch
+        self.script.log_image = self.log_image
+        self.validation_batches = 0
+        # When the first of this worker's ranks began to validate in the latest step.
+        self.validation_start: float | None = None
+        # The images of the latest step, which are saved once it is committed.
+        self.images: dict[str, Any] = {}
+        self.image_steps = 0
+
+    def report_progress_to(self, link: "convoy_native.Link") -> None:
+        self.link = link
+
+    @contextlib.contextmanager
+    def training_step(self, step: int) -> Iterator[None]:
+        self.validation_start = None
+        self.images = {}
+        self.image_steps = step + 1
+        self.is_training = True
+        try:
+            yield
+        finally:
+            self.is_training = False
+
+    def note_validation_batch(self) -> None:
+        if self.is_training and self.validation_start is None:
+            self.validation_start = time.perf_counter()
+        # The check of a script takes a change of this text for progress.
+        self.validation_batches += 1
+        convoy_native.set_activity(f"validating (batch {self.validation_batches} of this process)")
+        try:
+            if self.link:
+                self.link.check()
+        except convoy_native.GroupBroken:
+            # A check may be part of a checkpoint, which must go on without the group.
+            if self.is_training:
+                raise
+
+    def validation_seconds(self) -> float | None:
+        """The time since the latest step began to validate, or None if it did not."""
+        if self.validation_start is None:
+            return None
+        return time.perf_counter() - self.validation_start
+
+    def log_image(self, name: str, image: Any) -> None:
+        rank = Rank.current
+        if self.is_training and rank.index == 0 and not rank.is_shadow:
+            self.images[name] = image
+
+    def save_logged_images(self) -> None:
+        if self.images:
+            save_images(self.images, self.image_steps, self.warning_log.warn)
+            self.images = {}
+
+    def sample_metrics(self) -> list[tuple[str, float]]:
+        local = self.ranks.get_as_rank_zero(0)
+        local.seeder.seed("evaluate", 0)
+        validate = functools.partial(self.script.sample_metrics, local.state.root)
+        # The warning about collectives does not apply, since only the names are used.
+        metrics = run_alone(Task(local.rank, local.seeder, validate), ignore_warning)
+        # A restore would not undo what the validation has changed outside the saved state.
+        del local, validate
+        self.ranks.build(0)
+        self.ranks.get(0)
+        return list(as_metrics(metrics).items())
+
+    def step_metrics(self, shard: int) -> list[tuple[str, float]] | None:
+        """Reads the metrics from the saved state, which is the same on every worker."""
+        assert self.script.step_metrics
+        local = self.ranks.get_as_rank_zero(shard)
+        with local.rank.activated():
+            reported = self.script.step_metrics(local.state.root)
+        if reported is None:
+            return None
+        metrics = as_metrics(reported)
+        require_ranking_metric(self.script, metrics)
+        return list(metrics.items())
+
+
+def as_metrics(reported: Mapping[str, Any]) -> dict[str, float]:
+    return {standard_name(str(name)): as_number(name, value) for name, value in reported.items()}
+
+
+def ignore_warning(code: object, headline: str, *hints: str) -> None:
+    pass
