@@ -90,10 +90,16 @@ impl RankingMetric {
         }
         let ranked = metrics.iter().find(|metric| metric.name == self.metric);
         let value = ranked.map_or(f64::NAN, |metric| metric.validation.unwrap_or(metric.value));
-        Some(to_ordered_bits(match self.direction {
+        Some(self.score_value(value))
+    }
+
+    /// Scores a value of the ranking metric. Higher is better.
+    #[must_use]
+    pub fn score_value(&self, value: f64) -> u64 {
+        to_ordered_bits(match self.direction {
             BestIs::Highest => value,
             BestIs::Lowest => -value,
-        }))
+        })
     }
 }
 

@@ -8,6 +8,7 @@
 //! those of the whole dataset. A job that uses only full batches does not see each sample once per
 //! epoch, so it counts batch positions (*draws*) instead; see [`crate::sample_plan`].
 
+mod epoch_records;
 mod recovery;
 
 use serde::{Deserialize, Serialize};
@@ -79,6 +80,12 @@ pub struct Ledger {
     pub batching: Batching,
     /// Whether early stopping is enabled (`training.patience`).
     pub may_end_early: bool,
+    /// Whether the job's script may end it after any step.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub script_may_stop: bool,
+    /// The job's seed, which tells the samples of an epoch that the script has stopped.
+    #[serde(skip)]
+    pub seed: u64,
     /// The job that this one was forked from, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<ForkSpec>,
@@ -125,6 +132,9 @@ pub struct Audit {
     pub proven_epochs: u32,
     /// Samples consumed by the proven epochs.
     pub proven_samples: u64,
+    /// The proven samples of a last epoch that the script has cut short.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cut_epoch_samples: u64,
     /// The history, oldest first; generations without steps of their own are left out.
     pub history: Vec<Contribution>,
     /// Generations that are not part of the history.
@@ -195,6 +205,7 @@ impl Ledger {
         }
         self.check_chain(&chain, &mut audit);
         self.check_epochs(&plan, &mut audit);
+        self.check_cut_epoch(&plan, &mut audit);
         // Each rollback repeats the steps between its start and the step that had been reached.
         for restore in self
             .generations
@@ -300,7 +311,8 @@ impl Ledger {
         let ends_early = self.may_end_early
             && complete_epochs > 0
             && self.reached.0.is_multiple_of(steps_per_epoch);
-        if self.is_finished && complete_epochs < u64::from(self.epochs) && !ends_early {
+        let may_have_ended = ends_early || self.script_may_stop;
+        if self.is_finished && complete_epochs < u64::from(self.epochs) && !may_have_ended {
             audit.findings.push(format!(
                 "the job finished after {} steps, but its {} epochs require {}",
                 self.reached,
@@ -312,7 +324,7 @@ impl Ledger {
         // as proven.
         let pruned_epochs = complete_epochs.min(self.forgotten_epochs.into());
         audit.proven_epochs = u32::try_from(pruned_epochs).unwrap_or(u32::MAX);
-        audit.proven_samples = pruned_epochs * plan.epoch_samples(EpochIndex(0));
+        audit.proven_samples = plan.samples_before(StepIndex(pruned_epochs * steps_per_epoch));
         // `gaps` are the ranges of epochs whose records a recovery of the cluster may have lost.
         // The epochs in them that really have no record go into `lost`.
         let gaps = self.recovery_gaps(steps_per_epoch);
@@ -335,7 +347,13 @@ impl Ledger {
                 }
                 continue;
             };
-            match epoch_finding(end, plan) {
+            let step = StepIndex(plan.epoch_steps(end.sums.epoch).end);
+            let sums = EpochSums {
+                epoch: end.sums.epoch,
+                samples: plan.epoch_samples(end.sums.epoch),
+                hash_sum: plan.epoch_hash_sum(end.sums.epoch),
+            };
+            match end.mismatch(&LedgerEpoch { step, sums }) {
                 Some(finding) => audit.findings.push(finding),
                 None => {
                     audit.proven_epochs += 1;
@@ -346,39 +364,6 @@ impl Ledger {
         audit.lost_epochs = lost.len() as u64;
         audit.findings.extend(recovery::describe_lost_epochs(&lost));
     }
-}
-
-/// Describes the first mismatch in an epoch's record: its step, sample count or hash sum.
-fn epoch_finding(end: &LedgerEpoch, plan: &SamplePlan) -> Option<String> {
-    let EpochSums {
-        epoch,
-        samples,
-        hash_sum,
-    } = end.sums;
-    let step = StepIndex(plan.epoch_steps(epoch).end);
-    if end.step != step {
-        return Some(format!(
-            "the end of epoch {epoch} is recorded after {} steps instead of {step}",
-            end.step
-        ));
-    }
-    let expected_samples = plan.epoch_samples(epoch);
-    if samples != expected_samples {
-        let explanation = if samples > expected_samples {
-            "some were counted more than once"
-        } else {
-            "some were left out"
-        };
-        return Some(format!(
-            "epoch {epoch} used {samples} samples instead of {expected_samples}: {explanation}"
-        ));
-    }
-    let expected_hash_sum = plan.epoch_hash_sum(epoch);
-    (hash_sum != expected_hash_sum).then(|| {
-        format!(
-            "epoch {epoch} used the right number of samples, but not each exactly once: the sum of their hashes is {hash_sum:016x}, not {expected_hash_sum:016x}"
-        )
-    })
 }
 
 #[cfg(test)]

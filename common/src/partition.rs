@@ -2,7 +2,8 @@
 //! shards to workers. A *position* is an index into the epoch's sample order.
 //!
 //! Batch sizes differ by at most one sample, as do shard sizes, so nothing is dropped or padded and
-//! there is no tiny last batch. [`crate::sample_plan`] covers jobs that need full batches instead.
+//! there is no tiny last batch. [`crate::sample_plan`] covers jobs that need full batches instead,
+//! or the batches of a script's Trainer.
 
 use std::ops::Range;
 
@@ -18,6 +19,15 @@ pub struct EpochPlan {
     samples: u64,
     steps: u64,
     data_shards: u32,
+    /// `None` if the batches are of nearly equal size.
+    short_end: Option<ShortEnd>,
+}
+
+/// The batch sizes of an epoch that ends with a short batch. The one before it may be short too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ShortEnd {
+    full_batch: u64,
+    last_batch: u64,
 }
 
 /// Why an epoch can't be split into steps and shards.
@@ -30,6 +40,8 @@ pub enum PlanError {
     TooFewSamples { samples: u64, data_shards: u32 },
     /// The job takes only full batches, and the samples don't fill one.
     NoFullBatch { samples: u64, global_batch: u64 },
+    /// A rank would have no sample in the last step.
+    IdleRank { samples: u64, data_shards: u32 },
 }
 
 impl PlanError {
@@ -62,6 +74,14 @@ impl PlanError {
                  and this job drops incomplete batches"
             ))
             .hint("lower training.global_batch"),
+            Self::IdleRank {
+                samples,
+                data_shards,
+            } => error(format!(
+                "the training set's {samples} samples are too few for {data_shards} data shards, \
+                 each of which needs a sample in every step"
+            ))
+            .hint("lower training.data_shards"),
         }
     }
 }
@@ -91,6 +111,7 @@ impl EpochPlan {
             samples,
             steps,
             data_shards,
+            short_end: None,
         })
     }
 
@@ -112,8 +133,45 @@ impl EpochPlan {
                 samples: steps * global_batch,
                 steps,
                 data_shards: data_shards.max(1),
+                short_end: None,
             }),
         }
+    }
+
+    /// Steps of `global_batch` samples, and a last one with the rest, as a `DataLoader` makes them.
+    /// If that step is split and its shards would have fewer than [`MIN_SHARD_SAMPLES`], it takes
+    /// samples from the step before it.
+    ///
+    /// # Errors
+    /// If a shard would still be empty.
+    pub fn with_short_last_batch(
+        samples: u64,
+        global_batch: u64,
+        data_shards: u32,
+    ) -> Result<Self, PlanError> {
+        let full_batch = global_batch.clamp(1, samples.max(1));
+        let shards = u64::from(data_shards.max(1));
+        let steps = samples.div_ceil(full_batch);
+        let mut last_batch = samples - steps.saturating_sub(1) * full_batch;
+        if shards > 1 {
+            let half_of_both = u64::midpoint(full_batch, last_batch);
+            last_batch = last_batch.max(half_of_both.min(MIN_SHARD_SAMPLES * shards));
+        }
+        if last_batch < shards {
+            return Err(PlanError::IdleRank {
+                samples,
+                data_shards,
+            });
+        }
+        Ok(Self {
+            samples,
+            steps,
+            data_shards: data_shards.max(1),
+            short_end: Some(ShortEnd {
+                full_batch,
+                last_batch,
+            }),
+        })
     }
 
     /// Steps of an epoch.
@@ -137,7 +195,15 @@ impl EpochPlan {
     /// Positions of step `step` of the epoch.
     #[must_use]
     pub fn batch(&self, step: u64) -> Range<u64> {
-        part(self.samples, self.steps, step)
+        let Some(sizes) = self.short_end else {
+            return part(self.samples, self.steps, step);
+        };
+        let last_start = self.samples - sizes.last_batch;
+        if step + 1 >= self.steps {
+            return last_start..self.samples;
+        }
+        let start = step * sizes.full_batch;
+        start..last_start.min(start + sizes.full_batch)
     }
 
     /// Positions of shard `shard` in step `step` of the epoch.
@@ -155,9 +221,11 @@ impl EpochPlan {
     /// Samples of the largest shard of any step.
     #[must_use]
     pub fn largest_shard(&self) -> u64 {
-        self.samples
-            .div_ceil(self.steps)
-            .div_ceil(u64::from(self.data_shards))
+        let largest_batch = match self.short_end {
+            Some(sizes) => sizes.full_batch,
+            None => self.samples.div_ceil(self.steps),
+        };
+        largest_batch.div_ceil(u64::from(self.data_shards))
     }
 }
 

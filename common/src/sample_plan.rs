@@ -10,7 +10,8 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{EpochIndex, ShardIndex, StepIndex};
-use crate::order::dataset_hash_sum;
+use crate::ledger::EpochSums;
+use crate::order::{SampleOrder, dataset_hash_sum, sample_hash};
 use crate::partition::{EpochPlan, PlanError};
 use crate::spec::JobSpec;
 
@@ -25,6 +26,22 @@ pub enum Batching {
     FullBatches,
     /// Full batches, with epochs that ignore the ends of passes. The last epoch may be shorter.
     BySteps { steps: u64, steps_per_epoch: u64 },
+    /// An epoch is one pass in full batches, and a last batch with the remaining samples.
+    ShortLastBatch { has_sampler: bool },
+    /// The batches of `ShortLastBatch`, with the epochs of `BySteps`.
+    ShortLastBatchBySteps { steps: u64, steps_per_epoch: u64 },
+}
+
+impl Batching {
+    /// Whether the audit counts draws, because an epoch does not have each sample exactly once.
+    #[must_use]
+    pub fn counts_draws(self) -> bool {
+        match self {
+            Self::EverySample => false,
+            Self::ShortLastBatch { has_sampler } => has_sampler,
+            Self::FullBatches | Self::BySteps { .. } | Self::ShortLastBatchBySteps { .. } => true,
+        }
+    }
 }
 
 /// The plan of a whole job.
@@ -39,8 +56,8 @@ pub struct SamplePlan {
 }
 
 impl SamplePlan {
-    /// Plans a job whose training split has `samples` samples. `epochs` is ignored with
-    /// `Batching::BySteps`.
+    /// Plans a job whose training split has `samples` samples. `epochs` is ignored if the job
+    /// trains by steps.
     ///
     /// # Errors
     /// If there are too few samples.
@@ -51,25 +68,28 @@ impl SamplePlan {
         epochs: u32,
         batching: Batching,
     ) -> Result<Self, PlanError> {
-        let full_batches = || EpochPlan::with_full_batches(samples, global_batch, data_shards);
-        Ok(match batching {
-            Batching::EverySample => {
-                Self::from_passes(EpochPlan::new(samples, global_batch, data_shards)?, epochs)
+        let plan_pass = match batching {
+            Batching::EverySample => EpochPlan::new,
+            Batching::FullBatches | Batching::BySteps { .. } => EpochPlan::with_full_batches,
+            Batching::ShortLastBatch { .. } | Batching::ShortLastBatchBySteps { .. } => {
+                EpochPlan::with_short_last_batch
             }
-            Batching::FullBatches => Self {
-                counts_draws: true,
-                ..Self::from_passes(full_batches()?, epochs)
-            },
-            Batching::BySteps {
-                steps,
-                steps_per_epoch,
-            } => Self {
-                pass: full_batches()?,
-                steps_per_epoch: steps_per_epoch.max(1),
-                total_steps: steps,
-                counts_draws: true,
-            },
-        })
+        };
+        let mut plan = Self::from_passes(plan_pass(samples, global_batch, data_shards)?, epochs);
+        plan.counts_draws = batching.counts_draws();
+        if let Batching::BySteps {
+            steps,
+            steps_per_epoch,
+        }
+        | Batching::ShortLastBatchBySteps {
+            steps,
+            steps_per_epoch,
+        } = batching
+        {
+            plan.steps_per_epoch = steps_per_epoch.max(1);
+            plan.total_steps = steps;
+        }
+        Ok(plan)
     }
 
     /// The plan of a job whose training split has `samples` samples.
@@ -162,10 +182,31 @@ impl SamplePlan {
         if !self.counts_draws {
             return sample;
         }
-        // All batches are full here. The draw's index is the number of draws in the epoch's earlier
-        // steps, plus its offset in this step's batch.
-        let batch = self.pass.samples() / self.pass.steps();
-        step.0 % self.steps_per_epoch * batch + position % batch
+        let draws_before_pass = step.0 / self.pass.steps() * self.pass.samples();
+        let epoch_start = StepIndex(step.0 - step.0 % self.steps_per_epoch);
+        draws_before_pass + position - self.samples_before(epoch_start)
+    }
+
+    /// The sums that the last epoch must have if the job's script stops it after `steps` steps.
+    /// `seed` is the job's. The running time is proportional to the epoch's samples.
+    #[must_use]
+    pub fn sums_until(&self, steps: StepIndex, seed: u64) -> EpochSums {
+        let index = steps.0.saturating_sub(1) / self.steps_per_epoch;
+        let epoch = EpochIndex(u32::try_from(index).unwrap_or(u32::MAX));
+        let start = StepIndex(self.epoch_steps(epoch).start);
+        let samples = self.samples_before(steps) - self.samples_before(start);
+        let hash_sum = if self.counts_draws {
+            dataset_hash_sum(samples)
+        } else {
+            let order = SampleOrder::new(seed, epoch, self.pass.samples());
+            let hashes = (0..samples).map(|position| sample_hash(order.sample_at(position)));
+            hashes.fold(0, u64::wrapping_add)
+        };
+        EpochSums {
+            epoch,
+            samples,
+            hash_sum,
+        }
     }
 }
 
@@ -174,7 +215,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::order::sample_hash;
 
     fn by_steps(samples: u64, steps: u64, steps_per_epoch: u64) -> SamplePlan {
         let batching = Batching::BySteps {
@@ -217,8 +257,13 @@ mod tests {
         #[test]
         fn draws_of_each_epoch_add_up_to_its_hash_sum(
             samples in 6u64..60, steps in 1u64..40, steps_per_epoch in 1u64..15,
+            has_short_batch: bool,
         ) {
-            let plan = by_steps(samples, steps, steps_per_epoch);
+            let mut plan = by_steps(samples, steps, steps_per_epoch);
+            if has_short_batch {
+                let batching = Batching::ShortLastBatchBySteps { steps, steps_per_epoch };
+                plan = SamplePlan::new(samples, 6, 3, 0, batching).unwrap();
+            }
             for epoch in (0..steps.div_ceil(steps_per_epoch) as u32).map(EpochIndex) {
                 let mut hash_sum = 0u64;
                 for step in plan.epoch_steps(epoch).map(StepIndex) {

@@ -80,8 +80,14 @@ pub struct ScriptReport {
     /// are any, the check has ended early, and the other fields are empty.
     #[serde(default)]
     pub needed_keys: BTreeMap<String, String>,
+    /// The value of `python.accept` with which the script would not be refused.
+    #[serde(default)]
+    pub names_to_accept: Vec<String>,
     pub notes: Vec<String>,
     pub warnings: Vec<Diagnostic>,
+    /// The error that a job of this spec would get, for features that `python.accept` lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<Diagnostic>,
     /// Why the script did not pass. The other fields are then empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Diagnostic>,

@@ -4,6 +4,7 @@
 //! validates files against them, and cross-field rules are in `spec/rules.rs`.
 
 mod augment;
+mod batching;
 mod benchmark;
 mod checkpoints;
 mod checks;
@@ -42,8 +43,6 @@ use crate::document;
 use crate::inputs::{InputKind, Pins};
 use crate::job_kind::JobKind;
 use crate::limits::{MAX_DATA_SHARDS, MAX_SPARES};
-use crate::partition::MIN_SHARD_SAMPLES;
-use crate::sample_plan::Batching;
 
 pub use crate::document::DocumentErrors as SpecErrors;
 pub use augment::{AugmentPreset, AugmentSpec};
@@ -279,33 +278,12 @@ impl JobSpec {
         self.python.as_ref().is_some_and(|python| python.sampler)
     }
 
-    /// Whether all data shards of all steps must have the same size.
+    /// Whether each rank runs the loop of the script's own Trainer, which may validate inside a
+    /// step and may stop the job after any step.
     #[must_use]
-    pub fn has_equal_shards(&self) -> bool {
-        self.training.drop_last || self.has_ranks() || self.has_sampler()
-    }
-
-    /// The fewest samples that a data shard (micro-batch) may have.
-    #[must_use]
-    pub fn min_shard_samples(&self) -> u64 {
-        // The minimum of two samples exists for BatchNorm. A script with equal shards is exempt
-        // from it.
-        if self.python.is_some() && self.has_equal_shards() {
-            return 1;
-        }
-        MIN_SHARD_SAMPLES
-    }
-
-    #[must_use]
-    pub fn batching(&self) -> Batching {
-        match self.training.steps.zip(self.training.evaluate_every_steps) {
-            Some((steps, steps_per_epoch)) => Batching::BySteps {
-                steps: steps.into(),
-                steps_per_epoch: steps_per_epoch.into(),
-            },
-            None if self.has_equal_shards() => Batching::FullBatches,
-            None => Batching::EverySample,
-        }
+    pub fn runs_trainer_loop(&self) -> bool {
+        let python = self.python.as_ref();
+        python.is_some_and(|python| python.follows_trainer() && python.form == ScriptForm::Step)
     }
 
     /// The files of `[data]`; `None` if a script loads its own data.

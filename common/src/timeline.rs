@@ -53,6 +53,17 @@ impl JobTimeline {
         self.max_steps.unwrap_or(whole_epochs)
     }
 
+    /// The timeline of a job whose script has stopped it after `step` steps. That step then ends
+    /// its epoch and the job, like the last step of a job that trains by steps.
+    #[must_use]
+    pub fn stopped_after(self, step: StepIndex) -> Self {
+        Self {
+            epochs: epoch_index(step.0.div_ceil(self.steps_per_epoch)).0,
+            max_steps: Some(step.0),
+            ..self
+        }
+    }
+
     /// The epoch that ends exactly after `step` steps, if any.
     #[must_use]
     pub fn completed_epoch(&self, step: StepIndex) -> Option<EpochIndex> {
@@ -231,5 +242,18 @@ mod tests {
         assert_eq!(restored(20, 70), Phase::Evaluate);
         assert_eq!(restored(20, 0), Phase::Train);
         assert_eq!(restored(30, 0), Phase::Finish);
+    }
+
+    #[test]
+    fn job_that_its_script_stops_evaluates_saves_and_ends_at_that_step() {
+        let best = BestEvaluation::default();
+        for step in [1, 10, 14].map(StepIndex) {
+            let timeline = TIMELINE.stopped_after(step);
+            assert_eq!(checkpoint_steps(&timeline), [step.0]);
+            assert_eq!(timeline.phase_after(step), Phase::Evaluate);
+            assert_eq!(timeline.phase_after_evaluation(step, best), Phase::Finish);
+            assert_eq!(timeline.phase_after_restore(step, 5, best), Phase::Evaluate);
+            assert_eq!(timeline.phase_after_restore(step, 0, best), Phase::Finish);
+        }
     }
 }

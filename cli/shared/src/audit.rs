@@ -8,7 +8,6 @@ use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex};
 use convoy_common::ledger::{
     Audit, EpochSums, Ledger, LedgerEpoch, LedgerGeneration, comparability_note,
 };
-use convoy_common::sample_plan::Batching;
 use convoy_common::spec::{Balance, JobSpec};
 use convoy_proto::v1;
 use convoy_wire::metrics::parse_skipped_samples;
@@ -64,6 +63,8 @@ fn parse_ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
         epochs: spec.training.epochs,
         batching: spec.batching(),
         may_end_early: spec.training.patience.is_some(),
+        script_may_stop: spec.runs_trainer_loop(),
+        seed: spec.training.seed,
         fork: spec.fork,
         generations: reply.generations.into_iter().map(generation).collect(),
         forgotten_epochs: reply.forgotten_epochs,
@@ -104,7 +105,7 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
         };
         return format!("not exactly once: {first}{more}");
     }
-    if audit.proven_epochs == 0 {
+    if audit.proven_epochs == 0 && audit.cut_epoch_samples == 0 {
         return "nothing is proven yet: no epoch is complete, but no sample has been lost or repeated so far".to_owned();
     }
     let sample_count = if ledger.is_resampled {
@@ -126,14 +127,24 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
         )
     });
     let epochs = count(u64::from(audit.proven_epochs), "epoch");
-    if ledger.batching != Batching::EverySample {
+    let cut_epoch = |noun| {
+        let samples = count(audit.cut_epoch_samples, noun);
+        (audit.cut_epoch_samples > 0)
+            .then(|| format!("each of {samples} in the epoch that the script stopped"))
+    };
+    if ledger.batching.counts_draws() {
         let draws = count(audit.proven_samples, "planned draw");
-        return format!("exactly once: each of {draws} in {epochs}{skipped}");
+        let whole = (audit.proven_epochs > 0).then(|| format!("each of {draws} in {epochs}"));
+        let parts = Vec::from_iter(whole.into_iter().chain(cut_epoch("planned draw")));
+        return format!("exactly once: {}{skipped}", parts.join(", and "));
     }
-    if audit.proven_epochs == 1 {
-        return format!("exactly once: each of {sample_count} in {epochs}{skipped}");
-    }
-    format!("exactly once: each of {sample_count} in each of {epochs}{skipped}")
+    let whole = match audit.proven_epochs {
+        0 => None,
+        1 => Some(format!("each of {sample_count} in {epochs}")),
+        _ => Some(format!("each of {sample_count} in each of {epochs}")),
+    };
+    let parts = Vec::from_iter(whole.into_iter().chain(cut_epoch("sample")));
+    format!("exactly once: {}{skipped}", parts.join(", and "))
 }
 
 #[cfg(test)]

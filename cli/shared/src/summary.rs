@@ -40,6 +40,7 @@ pub fn summarise(
         .position
         .map_or(0, |position| position.step)
         .max(checkpoint_step);
+    let best_checkpoint = view.checkpoints.iter().find(|entry| entry.best);
     let mut workers: Vec<_> = view.workers.iter().collect();
     workers.sort_by_key(|worker| worker.worker_id);
     // Count only workers that have data shards; the others were lost, have left, or are spares.
@@ -51,6 +52,7 @@ pub fn summarise(
         outcome,
         reason,
         diagnostic: None,
+        early_stop: None,
         spot_notice: false,
         epochs: completed_epochs(steps, &progress).max(epochs),
         max_epochs: progress.epochs,
@@ -79,11 +81,7 @@ pub fn summarise(
             .and_then(|c| Digest::try_from(c.weights_sha256.as_slice()).ok())
             .map(|d| d.to_string()),
         checkpoint: checkpoint.map(manifest),
-        best_checkpoint: view
-            .checkpoints
-            .iter()
-            .find(|entry| entry.best)
-            .map(manifest),
+        best_checkpoint: best_checkpoint.map(manifest),
         best_not_kept: status.best_not_kept,
         logs: workers
             .iter()

@@ -72,9 +72,12 @@ const WORKER_COLUMNS: [Column<Worker>; 15] = [
 
 /// Shows one job.
 pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode> {
-    let read = async |job: &LocatedJob| Ok((job.view.clone(), notes::read(job).await));
-    let (view, notes) = block_on(arguments.locator.with_source(&arguments.job, read))?;
-    let early_stop = convoy_cli::early_stop::reason(&view);
+    let read = async |job: &LocatedJob| {
+        let spec = notes::read_spec(job).await;
+        let early_stop = convoy_cli::early_stop::reason(&job.view, spec.as_ref());
+        Ok((job.view.clone(), notes::read(job, spec).await, early_stop))
+    };
+    let (view, notes, early_stop) = block_on(arguments.locator.with_source(&arguments.job, read))?;
     let mut job = Job::from(view);
     if let JobSource::Bucket(address) = &arguments.job {
         in_bucket::adapt(&mut job, address);

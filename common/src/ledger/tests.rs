@@ -1,8 +1,7 @@
 //! Tests of the audit of a job's ledger.
 
 use super::*;
-use crate::order::dataset_hash_sum;
-use crate::order::sample_hash;
+use crate::order::{SampleOrder, dataset_hash_sum, sample_hash};
 use crate::released_text::RECOVERY_MARKER;
 
 const SAMPLES: u64 = 100;
@@ -37,6 +36,8 @@ fn ledger() -> Ledger {
         samples: SAMPLES,
         is_resampled: false,
         may_end_early: false,
+        script_may_stop: false,
+        seed: 7,
         global_batch: 10,
         data_shards: 2,
         epochs: 2,
@@ -354,4 +355,28 @@ fn job_by_steps_is_proven_by_the_draws_of_each_epoch() {
     assert_eq!(audit.proven_samples, 200);
     by_steps.ends[1] = end(1, 20, 60);
     assert!(findings(&by_steps).contains("used 60 samples instead of 70"));
+}
+
+#[test]
+fn epoch_that_the_script_stopped_must_have_the_samples_of_its_steps() {
+    let order = SampleOrder::new(7, EpochIndex(1), SAMPLES);
+    let hashes = (0..60).map(|position| sample_hash(order.sample_at(position)));
+    let mut cut = epoch_end(1, 16);
+    cut.sums.samples = 60;
+    cut.sums.hash_sum = hashes.fold(0, u64::wrapping_add);
+    let mut stopped = Ledger {
+        batching: Batching::ShortLastBatch { has_sampler: false },
+        script_may_stop: true,
+        ends: vec![epoch_end(0, 10), cut],
+        reached: StepIndex(16),
+        ..ledger()
+    };
+    let audit = stopped.audit().unwrap();
+    assert!(audit.is_clean(), "{:?}", audit.findings);
+    assert_eq!((audit.proven_epochs, audit.cut_epoch_samples), (1, 60));
+
+    stopped.ends[1].sums.hash_sum ^= 1;
+    assert!(stopped.audit().unwrap().findings[0].contains("not each exactly once"));
+    stopped.ends.pop();
+    assert!(stopped.audit().unwrap().findings[0].contains("is not recorded"));
 }

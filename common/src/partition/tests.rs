@@ -61,7 +61,7 @@ proptest! {
     fn plan_error_suggests_the_largest_valid_shard_count(samples in 0u64..3_000, batch in 0u64..200, shards in 0u32..40) {
         let retry = |batch, shards| EpochPlan::new(samples, batch, shards);
         match retry(batch, shards) {
-            Err(PlanError::NoFullBatch { .. }) => prop_assert!(false, "this plan needs no full batch"),
+            Err(PlanError::NoFullBatch { .. } | PlanError::IdleRank { .. }) => prop_assert!(false, "an error of other plans"),
             Ok(_) => {}
             Err(PlanError::NoBatch { .. }) => prop_assert!(samples < MIN_SHARD_SAMPLES),
             Err(PlanError::TooFewSamples { .. }) => {
@@ -127,4 +127,41 @@ fn plan_errors_include_the_numbers_and_a_hint() {
         message(0, 16, 8),
         "the training split is too small: BatchNorm needs at least 2 samples (got 0)"
     );
+}
+
+fn short_batch_sizes(samples: u64, global_batch: u64, data_shards: u32) -> Vec<u64> {
+    let plan = EpochPlan::with_short_last_batch(samples, global_batch, data_shards).unwrap();
+    let batches = (0..plan.steps()).map(|step| plan.batch(step));
+    batches.map(|batch| batch.end - batch.start).collect()
+}
+
+#[test]
+fn short_last_batch_takes_samples_from_the_one_before_only_if_it_is_split() {
+    assert_eq!(short_batch_sizes(17, 8, 1), [8, 8, 1]);
+    assert_eq!(short_batch_sizes(21, 8, 2), [8, 8, 5]);
+    assert_eq!(short_batch_sizes(17, 8, 2), [8, 5, 4]);
+    assert_eq!(short_batch_sizes(5, 8, 2), [5]);
+    assert!(EpochPlan::with_short_last_batch(3, 8, 4).is_err());
+    assert!(EpochPlan::with_short_last_batch(0, 8, 1).is_err());
+}
+
+#[test]
+fn epoch_with_a_short_last_batch_has_every_sample_once_and_no_empty_shard() {
+    for (shards, shard_size) in [(1, 1), (1, 4), (2, 2), (3, 2), (3, 3), (4, 5)] {
+        let global_batch = u64::from(shards) * shard_size;
+        for samples in u64::from(shards)..70 {
+            let plan = EpochPlan::with_short_last_batch(samples, global_batch, shards).unwrap();
+            assert_eq!(plan.steps(), samples.div_ceil(global_batch));
+            let mut next = 0;
+            for step in 0..plan.steps() {
+                for shard in (0..shards).map(ShardIndex) {
+                    let positions = plan.shard(step, shard);
+                    assert_eq!(positions.start, next);
+                    assert!((1..=plan.largest_shard()).contains(&(positions.end - next)));
+                    next = positions.end;
+                }
+            }
+            assert_eq!(next, samples);
+        }
+    }
 }

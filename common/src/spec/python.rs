@@ -13,6 +13,10 @@ use crate::document::file_path;
 /// The limit on command-line arguments, far more than any real command has.
 pub(super) const MAX_ARGUMENTS: usize = 1_000;
 
+/// The limits on `accept`, far above the number and length of the names that exist.
+const MAX_ACCEPTED_NAMES: usize = 100;
+const MAX_ACCEPTED_NAME_BYTES: usize = 100;
+
 /// The `edition` of a spec that names none.
 const FIRST_EDITION: u32 = 1;
 
@@ -48,6 +52,22 @@ pub struct PythonSpec {
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub main: bool,
+    /// Features of the script that Convoy can't run, and that it may leave out although they change
+    /// the training, such as `"strategy"`. The error that refuses one gives its name. Needs edition
+    /// 2. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[garde(
+        length(max = MAX_ACCEPTED_NAMES),
+        inner(length(min = 1, max = MAX_ACCEPTED_NAME_BYTES))
+    )]
+    pub accept: Vec<String>,
+    /// The job's model is its best checkpoint instead of its last, as with Hugging Face's
+    /// `load_best_model_at_end`. `convoy fetch` and the rest of the script then get that one. Needs
+    /// `main` and edition 2.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub load_best: bool,
     /// The functions with which the script trains.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
@@ -87,7 +107,7 @@ pub enum ScriptForm {
     /// `model()`, `optimizer()` and `loss()`. Convoy runs the backward pass and the update.
     #[default]
     Loss,
-    /// `setup()` and `step()`, the body of a DDP loop; or Lightning's manual optimization.
+    /// `setup()` and `step()`, the body of a DDP loop; or a Trainer's own loop, with its callbacks.
     Step,
 }
 
@@ -106,6 +126,12 @@ impl PythonSpec {
     #[must_use]
     pub fn has_ranks(&self) -> bool {
         self.ranks || self.form == ScriptForm::Step
+    }
+
+    /// Whether the script starts a Trainer, under the rules of edition 2 or later.
+    #[must_use]
+    pub fn follows_trainer(&self) -> bool {
+        self.main && self.later_edition().is_some()
     }
 
     /// The folder whose files are submitted as the job's code.

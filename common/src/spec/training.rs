@@ -27,8 +27,9 @@ pub struct TrainingSpec {
     #[schemars(!default)]
     #[garde(range(min = 1, max = MAX_EPOCHS))]
     pub epochs: u32,
-    /// Train for this many steps of exactly `global_batch` samples. Wherever Convoy counts epochs,
-    /// an epoch is then `evaluate_every_steps` steps. Default: train for `epochs`.
+    /// Train for this many steps of exactly `global_batch` samples (but see `drop_last`). Wherever
+    /// Convoy counts epochs, an epoch is then `evaluate_every_steps` steps. Default: train for
+    /// `epochs`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_STEPS))]
     pub steps: Option<u32>,
@@ -61,7 +62,8 @@ pub struct TrainingSpec {
     pub global_batch: u32,
     /// Give all data shards exactly the same size, and leave out the samples at the end of an epoch
     /// that don't fill a batch. A script's shards may then have one sample. `python.ranks`,
-    /// `python.sampler` and `python.form = "step"` imply this.
+    /// `python.sampler` and `python.form = "step"` imply this, except that a Trainer script of
+    /// edition 2 in the form `"step"` keeps its short last batch.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]

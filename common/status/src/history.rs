@@ -3,7 +3,7 @@
 
 use convoy_common::ids::EpochIndex;
 use convoy_common::job_kind::JobKind;
-use convoy_common::sample_plan::{Batching, SamplePlan};
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
@@ -100,7 +100,7 @@ impl From<v1::LedgerReply> for History {
 fn plan_of_draws(ledger: &v1::LedgerReply) -> Option<SamplePlan> {
     let spec = JobSpec::from_masked_json(&ledger.spec_json).ok()?;
     match spec.kind() {
-        JobKind::Training if spec.batching() != Batching::EverySample => {
+        JobKind::Training if spec.batching().counts_draws() => {
             SamplePlan::from_spec(&spec, ledger.train_samples).ok()
         }
         JobKind::Training | JobKind::Command(_) => None,

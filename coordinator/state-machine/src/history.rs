@@ -128,7 +128,10 @@ impl Job {
         // that can be forgotten has the number `forgotten_epochs`.
         let follows =
             current.epoch.0 == self.forgotten_epochs && next.epoch == current.epoch.next();
-        if has_same_sums && follows {
+        // The short batches of a Trainer make its epochs differ if it trains by steps. Its workers
+        // have compared each epoch with the plan before they reported it.
+        let is_covered = has_same_sums || self.spec.runs_trainer_loop();
+        if is_covered && follows {
             self.forgotten_epochs += 1;
         }
     }

@@ -86,9 +86,12 @@ pub fn best_step(checkpoints: &[Checkpoint], evaluations: &[Evaluation]) -> Opti
 }
 
 /// Orders evaluations; higher is better. Those without validation results predate a cluster upgrade
-/// and are not comparable, so they rank below all others.
-fn rank(evaluation: &Evaluation) -> (bool, u64) {
-    (evaluation.validation.is_some(), evaluation.ranking_score())
+/// and are not comparable, so they rank below all others. So does the end of an epoch that measured
+/// nothing.
+fn rank(evaluation: &Evaluation) -> (bool, bool, u64) {
+    let is_measured = evaluation.samples > 0;
+    let has_validation = evaluation.validation.is_some();
+    (is_measured, has_validation, evaluation.ranking_score())
 }
 
 fn newest_steps(complete: &[&CheckpointKey], count: u32) -> BTreeSet<StepIndex> {

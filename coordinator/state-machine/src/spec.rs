@@ -50,6 +50,9 @@ pub struct StoredSpec {
     command: Option<RestartPolicy>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     edition: Option<u32>,
+    /// Only with a later `edition`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    runs_trainer_loop: bool,
     /// The history of an earlier job that this job continues from a bucket. It is set only in the
     /// submission; the new job then takes the history over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,6 +104,7 @@ impl StoredSpec {
             has_bucket: spec.checkpoints.bucket.is_some(),
             command,
             edition: spec.python.as_ref().and_then(PythonSpec::later_edition),
+            runs_trainer_loop: spec.runs_trainer_loop(),
             continues: None,
         })
     }
@@ -178,6 +182,13 @@ impl StoredSpec {
     #[must_use]
     pub fn edition(&self) -> Option<u32> {
         self.edition
+    }
+
+    /// Whether the script's own Trainer runs the steps. An epoch may then end without a validation,
+    /// and epochs may differ in their number of samples.
+    #[must_use]
+    pub fn runs_trainer_loop(&self) -> bool {
+        self.runs_trainer_loop
     }
 
     #[must_use]

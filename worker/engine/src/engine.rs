@@ -88,6 +88,17 @@ pub trait Engine {
     /// The timings of the latest step.
     fn times(&self) -> StepTimes;
 
+    /// If any member validated inside the latest step, the part of the step that this member spent
+    /// validating or waiting for that.
+    fn validation_time(&self) -> Option<Duration> {
+        None
+    }
+
+    /// The number of steps after which the job's script has stopped it. It is part of the state.
+    fn stopped_after(&self) -> Option<StepIndex> {
+        None
+    }
+
     /// The time that the background loaders together recently needed per data shard, whether or not
     /// a step waited for them. Zero without such loaders.
     fn loading_time(&self) -> Duration;

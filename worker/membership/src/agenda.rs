@@ -122,6 +122,12 @@ impl Agenda {
         self.training_position
     }
 
+    /// Adopts the timeline of the current state, which is shorter once a script has stopped its
+    /// job. Call this before recording the step or the restore that has led to that state.
+    pub fn set_timeline(&mut self, timeline: JobTimeline) {
+        self.timeline = timeline;
+    }
+
     /// Adopts the position of a state that was produced by `generation`.
     pub fn set_position(&mut self, generation: Generation, training_position: TrainingPosition) {
         (self.generation, self.training_position) = (generation, training_position);

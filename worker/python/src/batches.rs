@@ -210,7 +210,8 @@ impl ScriptBatches {
                 Vec::from_iter(positions.map(|position| order.sample_at(position)))
             }
             None => {
-                return self.replica.request_draws(request.epoch.0, positions.start);
+                let (epoch, samples) = (request.epoch.0, request.samples());
+                return self.replica.request_draws(epoch, positions.start, samples);
             }
         };
         let source = self

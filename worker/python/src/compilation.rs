@@ -26,6 +26,15 @@ impl ScriptEngine {
             // The probe (as step 0, shard 0) runs only to trigger the compilation.
             self.checks.probe(source, 0, 0)?;
         }
+        if self.spec.has_short_last_batch() {
+            let last_step = StepIndex(self.plan.samples.pass.steps() - 1);
+            let is_reached = last_step.0 < self.plan.timeline.total_steps();
+            if is_reached
+                && self.plan.batch_samples(last_step) < self.plan.batch_samples(StepIndex(0))
+            {
+                self.probe(last_step, ShardIndex(0))?;
+            }
+        }
         let evaluation = self.plan.evaluation;
         let first_size = evaluation.samples.min(evaluation.micro_batch);
         if let Some(request) = self.other_size(Phase::Evaluate, first_size) {

@@ -38,6 +38,7 @@ use crate::exchange::Slots;
 use crate::failure;
 use crate::gradient_buckets::GradientBuckets;
 use crate::interface::calls::{self, Checks, Profiler, Replica};
+use crate::link::Link;
 use crate::rank_step::computed_shards;
 use crate::slot::Slot;
 use crate::spares::PendingChecks;
@@ -57,6 +58,8 @@ pub(crate) struct ScriptEngine {
     /// The number of `training` and `requires_grad` flags.
     pub(crate) flag_count: usize,
     pub(crate) metric_names: Vec<String>,
+    /// Whether the script validates inside its steps, so that an evaluation loads no batches.
+    pub(crate) validates_in_steps: bool,
     /// The first reductions of a step. Python fills and submits them.
     pub(crate) buckets: GradientBuckets,
     /// The reductions that Python submits next: the changes of the model's buffers.
@@ -90,12 +93,27 @@ pub(crate) struct ScriptEngine {
 #[derive(Default)]
 pub(crate) struct LatestStep {
     pub(crate) times: StepTimes,
+    pub(crate) validation_time: Option<Duration>,
     pub(crate) learning_rate: f64,
     pub(crate) logged_values: NamedValues,
     /// The number of broken samples in the latest step or evaluation.
     pub(crate) skipped_samples: u64,
     pub(crate) own_shards: OwnShards,
     pub(crate) outputs: Vec<ShardOutputs>,
+}
+
+impl ScriptEngine {
+    fn set_reducer(&mut self, reducer: Arc<dyn Reducer>) {
+        self.reducer = reducer;
+        if !self.spec.runs_trainer_loop() {
+            return;
+        }
+        // Nothing is submitted through this link, so its tag is unused.
+        let link = Link::new(Arc::clone(&self.reducer), ReduceTag::default());
+        if let Err(error) = self.replica.report_progress_to(link) {
+            tracing::warn!(%error, "validation batches will not count as progress");
+        }
+    }
 }
 
 impl Engine for ScriptEngine {
@@ -135,7 +153,7 @@ impl Engine for ScriptEngine {
     }
 
     fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion) {
-        self.reducer = reducer;
+        self.set_reducer(reducer);
         self.slots.connect(version);
         let logs_values = version >= GroupVersion::LOGGED_VALUES;
         self.logged_names = logs_values.then(|| LoggedNames::new(self.spec.data_shards()));
@@ -145,7 +163,7 @@ impl Engine for ScriptEngine {
     }
 
     fn disconnect(&mut self) {
-        self.reducer = noop_reducer();
+        self.set_reducer(noop_reducer());
         self.batches.drop_probes();
     }
 
@@ -169,6 +187,14 @@ impl Engine for ScriptEngine {
 
     fn times(&self) -> StepTimes {
         self.latest.times
+    }
+
+    fn validation_time(&self) -> Option<Duration> {
+        self.latest.validation_time
+    }
+
+    fn stopped_after(&self) -> Option<StepIndex> {
+        self.state.stopped_after
     }
 
     fn loading_time(&self) -> Duration {
@@ -203,6 +229,10 @@ impl Engine for ScriptEngine {
         metrics: &[Metric],
     ) -> Result<(), EngineError> {
         self.state.accounting = Accounting::default();
+        if self.validates_in_steps && metrics.is_empty() {
+            // An epoch without a validation does not count towards the patience.
+            return Ok(());
+        }
         if self.spec.training.patience.is_some() {
             self.state.best.record(score);
         }

@@ -1,5 +1,6 @@
 //! Evaluates a script's model. Each worker evaluates its share of the samples; the partial results
-//! are then gathered from all workers, and Python merges them into named metrics.
+//! are then gathered from all workers, and Python merges them into named metrics. A script that
+//! validates inside its steps has left the metrics in its state instead.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::limits::{MAX_METRIC_NAME_BYTES, MAX_METRICS};
 use convoy_common::metrics::{ACCURACY, LOSS, NO_LOSS};
-use convoy_common::spec::BestIs;
+use convoy_common::spec::{BestIs, PythonSpec};
 use convoy_data::{BatchRequest, Split, evaluation_requests};
 use convoy_engine::{EngineError, Group};
 use convoy_step::activity;
@@ -24,12 +25,18 @@ use crate::failure;
 use crate::link::Link;
 use crate::state::to_tensor;
 
+/// The members that each write an evaluation's file of metrics, so that it survives a lost worker.
+const METRICS_WRITERS: u32 = 2;
+
 impl ScriptEngine {
     /// Evaluates one batch to learn the names of the metrics. This also reveals mistakes in the
     /// evaluation code before a whole epoch has been trained.
     pub(crate) fn find_metric_names(&self) -> Result<Vec<String>, EngineError> {
         let mut results = NamedValues::new();
-        if let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
+        if self.validates_in_steps {
+            let validate = || self.replica.sample_metrics();
+            results = activity::during("validating a few batches", validate)?;
+        } else if let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
             // Hash the training state, to check afterwards that evaluating did not change it.
             let state = self.checks.state_digests()?;
             results = match self.evaluate_alone([Ok(batch)]) {
@@ -44,8 +51,13 @@ impl ScriptEngine {
             self.checks.require_unchanged(state, "evaluate")?;
         }
         // Called only as a check: it fails if the accuracy is not between 0 and 1.
-        accuracy(&results)?;
+        self.accuracy(&results)?;
         let mut names = Vec::from_iter(results.into_iter().map(|(name, _)| name));
+        if self.saves_metrics() {
+            names = self
+                .replica
+                .choose_metrics(names, MAX_METRICS, MAX_METRIC_NAME_BYTES)?;
+        }
         self.replica.check_monitors(&names)?;
         // Put accuracy first, then loss (`false` sorts first). The other names keep their order.
         names.sort_by_key(|name| (name != ACCURACY, name != LOSS));
@@ -88,10 +100,12 @@ impl ScriptEngine {
                 .hint("log fewer in validation, or return fewer")
                 .hints((!self.has_trainer()).then_some(summarize)));
         }
-        if let Some(name) = names
+        let invalid = names
             .iter()
-            .find(|name| !(1..=MAX_METRIC_NAME_BYTES).contains(&name.len()))
-        {
+            .find(|name| !(1..=MAX_METRIC_NAME_BYTES).contains(&name.len()));
+        // Of a Trainer's long names, only those that a scheduler monitors are left. Coordinators
+        // shorten them.
+        if let Some(name) = invalid.filter(|_| !self.follows_trainer()) {
             let headline =
                 format!("the metric name {name:?} must be 1 to {MAX_METRIC_NAME_BYTES} bytes long");
             return Err(Diagnostic::error(Code::SCRIPT_CONTRACT, headline).hint("rename it"));
@@ -136,6 +150,18 @@ impl ScriptEngine {
     /// Whether the script starts a Trainer itself, and so defines none of Convoy's functions.
     fn has_trainer(&self) -> bool {
         self.spec.python.as_ref().is_some_and(|python| python.main)
+    }
+
+    /// Whether the script has a Trainer whose metrics are accepted as they are.
+    fn follows_trainer(&self) -> bool {
+        let python = self.spec.python.as_ref();
+        python.is_some_and(PythonSpec::follows_trainer)
+    }
+
+    /// Whether the metrics that the coordinators don't record are saved in the job's files.
+    fn saves_metrics(&self) -> bool {
+        let python = self.spec.python.as_ref();
+        python.and_then(PythonSpec::later_edition).is_some()
     }
 
     /// Warns if epochs are ranked by a custom metric for which higher is assumed to be better. The
@@ -183,28 +209,67 @@ impl ScriptEngine {
         }
         let totals = self.reduce_counts(counts, &Link::new(Arc::clone(&self.reducer), tag))?;
         self.latest.skipped_samples = totals.skipped_samples;
-        let results = match totals.samples {
-            0 => NamedValues::new(),
-            _ => self.merge_results(group)?,
+        let (samples, results) = match totals.samples {
+            0 if self.validates_in_steps => self.step_results()?,
+            0 => (0, NamedValues::new()),
+            samples => (samples, self.merge_results(group)?),
         };
-        for (name, _) in results
-            .iter()
-            .filter(|(name, _)| !self.metric_names.contains(name))
-        {
-            tracing::warn!(
-                name,
-                "ignoring a metric that the script did not report for the first validation batch"
-            );
+        if !self.saves_metrics() {
+            self.warn_of_new_metrics(&results);
+        } else if samples > 0 && group.rank.0 < METRICS_WRITERS {
+            self.replica.save_metrics(tag.step.0, &results)?;
         }
         let custom = self.metric_names.iter().filter(|name| !is_reserved(name));
+        let value = |name: &str| value_of(&results, name).unwrap_or(f64::NAN);
+        let mut metrics = Vec::from_iter(custom.map(|name| value(name)));
+        if self.follows_trainer() {
+            metrics.push(value(ACCURACY));
+        }
         Ok(EvaluationCounts {
-            samples: totals.samples,
-            correct: (accuracy(&results)? * totals.samples as f64).round() as u64,
+            samples,
+            correct: (self.accuracy(&results)? * samples as f64).round() as u64,
             loss: value_of(&results, LOSS).unwrap_or(NO_LOSS),
-            metrics: custom
-                .map(|name| value_of(&results, name).unwrap_or(f64::NAN))
-                .collect(),
+            metrics,
         })
+    }
+
+    /// The samples and metrics of the validation in the latest step; none if it had no validation.
+    fn step_results(&self) -> Result<(u64, NamedValues), EngineError> {
+        // Every member has rank 0's state, and loads it into a rank that it has already built.
+        let shard = self.loaded_shards.first().map_or(0, |shard| shard.0);
+        Ok(match self.replica.step_metrics(shard)? {
+            Some(results) => (self.dataset.test_samples, results),
+            None => (0, NamedValues::new()),
+        })
+    }
+
+    fn warn_of_new_metrics(&self, results: &NamedValues) {
+        for (name, _) in results {
+            if !self.metric_names.contains(name) {
+                tracing::warn!(
+                    name,
+                    "ignoring a metric that the script did not report for the first validation batch"
+                );
+            }
+        }
+    }
+
+    /// Accuracy is stored as a count of correct samples, so it must be between 0 and 1.
+    fn accuracy(&self, results: &NamedValues) -> Result<f64, EngineError> {
+        match value_of(results, ACCURACY).unwrap_or(0.0) {
+            value if value.is_nan() || (0.0..=1.0).contains(&(value as f32)) => Ok(value),
+            // Take it for a percentage. This only affects how it is shown: epochs are ranked by the
+            // reported value.
+            value if self.follows_trainer() => Ok((value / 100.0).clamp(0.0, 1.0)),
+            value => {
+                let headline = format!(
+                    "the metric \"accuracy\" is {value}, but must be the fraction of correct \
+                     samples, from 0 to 1"
+                );
+                let error = Diagnostic::error(Code::SCRIPT_CONTRACT, headline);
+                Err(EngineError::Script(error.hint("scale it or rename it")))
+            }
+        }
     }
 
     /// Lets the script write its images and files after `step` steps.
@@ -251,19 +316,4 @@ fn value_of(results: &NamedValues, wanted: &str) -> Option<f64> {
     results
         .iter()
         .find_map(|(name, value)| (name == wanted).then_some(*value))
-}
-
-/// Accuracy is stored as a count of correct samples, so it must be between 0 and 1.
-fn accuracy(results: &NamedValues) -> Result<f64, EngineError> {
-    match value_of(results, ACCURACY).unwrap_or(0.0) {
-        value if value.is_nan() || (0.0..=1.0).contains(&(value as f32)) => Ok(value),
-        value => {
-            let headline = format!(
-                "the metric \"accuracy\" is {value}, but must be the fraction of correct samples, \
-                 from 0 to 1"
-            );
-            let error = Diagnostic::error(Code::SCRIPT_CONTRACT, headline);
-            Err(EngineError::Script(error.hint("scale it or rename it")))
-        }
-    }
 }

@@ -8,8 +8,8 @@ use std::sync::{Arc, mpsc};
 
 use convoy_checkpoint::SCRIPT_KEY;
 use convoy_collective::HostBuffer;
-use convoy_common::diagnostic::Code;
-use convoy_common::ids::EpochIndex;
+use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::ids::{EpochIndex, ShardIndex};
 use convoy_common::spec::{JobSpec, Precision};
 use convoy_common::stacks::ProcessStack;
 use convoy_data::{Files, Fingerprint};
@@ -52,6 +52,7 @@ impl EngineLoader for ScriptLoader {
     ) -> Result<(Box<dyn Engine>, JobDescription), EngineError> {
         let processes = data_threads(spec, self.on_gpu);
         let engine = ScriptEngine::load(Arc::clone(spec), files, self.on_gpu, processes)?;
+        engine.replica.enforce_refusals()?;
         engine.warn_of_default_ranking()?;
         // The script's file name, as an iterator of at most one item.
         let script = spec
@@ -118,6 +119,11 @@ impl ScriptEngine {
         let plan = opened.plan;
         let size_hint = shard_sizes::hint(&spec, &plan.samples.pass);
         let steps = plan.samples.total_steps();
+        let pass = plan.samples.pass;
+        let last_shards =
+            (0..pass.data_shards()).map(|shard| pass.shard(pass.steps() - 1, ShardIndex(shard)));
+        let last_shard_sizes = last_shards.map(|positions| positions.end - positions.start);
+        replica.set_pass(pass.steps(), last_shard_sizes.collect())?;
         let sums = replica.build(plan.samples.steps_per_epoch(), steps, processes, size_hint)?;
         let sizes = replica.trained_sizes()?;
         // `makes_update` means that Convoy updates the weights. With ranks, the Python side scales
@@ -137,6 +143,7 @@ impl ScriptEngine {
             checks: calls::create_checks(&replica)?,
             logged_names: Some(LoggedNames::new(spec.data_shards())),
             has_dropped_values: false,
+            validates_in_steps: replica.step_validation_samples()? > 0,
             spec,
             on_gpu,
             plan,
@@ -161,6 +168,14 @@ impl ScriptEngine {
         engine.metric_names = engine.find_metric_names()?;
         Ok(engine)
     }
+
+    /// The error that a worker would get for the features that `python.accept` lacks. The script
+    /// check calls this at its end.
+    pub(crate) fn refusal(&self) -> Result<Option<Diagnostic>, EngineError> {
+        let json = self.replica.refusal()?;
+        let parsed = json.map(|json| serde_json::from_str(&json));
+        parsed.transpose().map_err(EngineError::fatal)
+    }
 }
 
 /// Imports the script, and returns its Python replica. `classes` is the number of label classes,
@@ -183,7 +198,7 @@ fn open_with_datasets(
     let [train_samples, test_samples] = replica.sample_counts()?;
     // A script's datasets have no file index to hash. Instead, the startup check hashes the content
     // of a batch.
-    let dataset = Fingerprint {
+    let mut dataset = Fingerprint {
         train_samples,
         test_samples,
         index_hash: [0; 32],
@@ -191,6 +206,8 @@ fn open_with_datasets(
     let plan = JobPlan::new(spec, &dataset, 0).map_err(|error| {
         EngineError::Script(convoy_engine::diagnose(&error, Code::WORKER_FAILED))
     })?;
+    // The plan has no batches for a validation that runs inside a step.
+    dataset.test_samples = test_samples.max(replica.step_validation_samples()?);
     let batches = Box::new(ScriptBatches {
         replica: Arc::clone(&replica),
         plan,

@@ -6,6 +6,7 @@
 //! changes only after all reductions of the step are complete.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use convoy_common::ids::ShardIndex;
 use convoy_engine::{EngineError, StepRequest};
@@ -61,6 +62,10 @@ impl ScriptEngine {
             result => result?,
         };
         stopwatch.lap(|times| &mut times.reduction);
+        // A member that has not validated itself has waited for those that did.
+        let own_validation = step.validation_seconds.map(Duration::from_secs_f64);
+        let validation = own_validation.unwrap_or(exchange.waited()) + stopwatch.times().reduction;
+        self.latest.validation_time = (outcome.counts.validations > 0).then_some(validation);
         self.conclude(request, &batches, step, &outcome)?;
         stopwatch.lap(|times| &mut times.update);
         // The script waits for its all-reduces inside the forward lap; count that time as
@@ -124,7 +129,10 @@ impl ScriptEngine {
     ) -> Result<StepOutcome, EngineError> {
         let mut counts = Counts::for_member(request.checkpoint, request.next_generation);
         counts.comparison = request.comparison;
+        counts.validations = u64::from(step.validation_seconds.is_some());
         // A shadow's batch and results don't count.
+        let can_stop = request.shards > 0 && self.spec.runs_trainer_loop();
+        counts.stop_requests = u64::from(step.wants_to_stop && can_stop);
         let batches = &batches[..request.shards];
         for (batch, loss) in batches.iter().zip(&step.losses) {
             batch.add_to(&mut counts, *loss);
@@ -153,6 +161,11 @@ impl ScriptEngine {
         } else {
             self.replica.commit()?;
             self.state.updates += 1;
+            let steps = request.tag.step.next();
+            // A job that ends here anyway is not stopped, so that a fork can continue it.
+            if outcome.counts.stop_requests > 0 && steps.0 < self.plan.timeline.total_steps() {
+                self.state.stopped_after = Some(steps);
+            }
         }
         let counts = outcome.counts;
         self.state.accounting.add(counts.samples, counts.hash_sum);

@@ -35,6 +35,8 @@ pub(crate) struct EngineState {
     pub(crate) updates: u64,
     pub(crate) accounting: Accounting,
     pub(crate) best: BestEvaluation,
+    /// The number of steps after which the script has stopped the job.
+    pub(crate) stopped_after: Option<StepIndex>,
     pub(crate) loss_scale: LossScale,
     /// Running magnitude of each parameter's gradient; infinite before the first step.
     pub(crate) magnitudes: Vec<f32>,
@@ -50,6 +52,9 @@ struct StoredState {
     evaluations_since_best: u64,
     loss_scale: Option<u64>,
     magnitude_bits: Vec<u32>,
+    /// Only in states of `python.edition` 2 or later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stopped_after: Option<StepIndex>,
 }
 
 impl EngineState {
@@ -58,6 +63,7 @@ impl EngineState {
             updates: 0,
             accounting: Accounting::default(),
             best: BestEvaluation::default(),
+            stopped_after: None,
             loss_scale,
             magnitudes: vec![f32::INFINITY; parameters],
         }
@@ -81,6 +87,7 @@ impl EngineState {
             evaluations_since_best: self.best.evaluations_since,
             loss_scale: self.loss_scale.encode(),
             magnitude_bits: bytemuck::cast_slice(&self.magnitudes).to_vec(),
+            stopped_after: self.stopped_after,
         };
         serde_json::to_string(&stored).map_err(EngineError::fatal)
     }
@@ -88,6 +95,7 @@ impl EngineState {
     pub(crate) fn load_json(&mut self, json: &str) -> Result<(), EngineError> {
         let stored: StoredState = serde_json::from_str(json).map_err(EngineError::fatal)?;
         self.updates = stored.updates;
+        self.stopped_after = stored.stopped_after;
         self.accounting = Accounting {
             samples: stored.epoch_samples,
             hash_sum: stored.epoch_hash_sum,

@@ -112,7 +112,7 @@ fn evaluation(evaluated: &EvaluationReport) -> v1::Evaluation {
             validation: end.validation.as_ref().map(counts),
             without_accuracy: metrics.iter().all(|metric| metric.name != ACCURACY),
             metrics: custom.cloned().collect(),
-            score: ranking.score(metrics),
+            score: evaluated.score,
             ranking: Some(ranking.clone()),
         })
     }

@@ -18,6 +18,9 @@ pub const MAX_LOSS: f64 = 1e9;
 const SKIPPED_SHIFT: u32 = 24;
 /// `recent_checkpoints` shares that word too. It is 0 in all jobs that older workers accept.
 const RECENT_SHIFT: u32 = 48;
+/// `validations` and `stop_requests` share the word of `not_finite`. They are 0 in those jobs too.
+const VALIDATIONS_SHIFT: u32 = 32;
+const STOP_SHIFT: u32 = 48;
 
 /// What a member tells the others in each step, so that all decide alike whether to save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,6 +42,10 @@ pub struct Counts {
     loss_fixed: i64,
     /// Micro-batches that produced a non-finite loss or buffer.
     pub not_finite: u64,
+    /// Members whose script has validated inside the step.
+    pub validations: u64,
+    /// Members whose script wants the job to end with the step.
+    pub stop_requests: u64,
     /// Members that are still writing a checkpoint.
     pub writers: u64,
     /// Members that know of a recent checkpoint.
@@ -87,12 +94,14 @@ impl Counts {
         let bits = u64::cast_signed;
         let skipped = self.skipped_samples << SKIPPED_SHIFT;
         let recent = self.recent_checkpoints << RECENT_SHIFT;
+        let validations = self.validations << VALIDATIONS_SHIFT;
+        let stop_requests = self.stop_requests << STOP_SHIFT;
         [
             bits(self.samples),
             bits(self.hash_sum),
             bits(self.correct),
             self.loss_fixed,
-            bits(self.not_finite),
+            bits(self.not_finite | validations | stop_requests),
             bits(self.writers | skipped | recent),
             bits(self.next_generation_sum),
             bits(self.comparison),
@@ -106,7 +115,9 @@ impl Counts {
             hash_sum: bits(1),
             correct: bits(2),
             loss_fixed: values[3],
-            not_finite: bits(4),
+            not_finite: bits(4) % (1 << VALIDATIONS_SHIFT),
+            validations: (bits(4) % (1 << STOP_SHIFT)) >> VALIDATIONS_SHIFT,
+            stop_requests: bits(4) >> STOP_SHIFT,
             // Word 5 holds `writers` in bits 0 to 23, `skipped_samples` in bits 24 to 47, and
             // `recent_checkpoints` above them.
             writers: bits(5) % (1 << SKIPPED_SHIFT),
@@ -130,7 +141,12 @@ mod tests {
         };
         let mut member = Counts::for_member(status, Generation(0));
         member.skipped_samples = 1_000;
+        member.not_finite = 2;
+        member.validations = 1;
+        member.stop_requests = 1;
         let sum = Counts::from_control(&member.to_control().map(|word| 8_192 * word));
+        assert_eq!(sum.not_finite, 16_384);
+        assert_eq!((sum.validations, sum.stop_requests), (8_192, 8_192));
         assert_eq!(sum.writers, 8_192);
         assert_eq!(sum.recent_checkpoints, 8_192);
         assert_eq!(sum.skipped_samples, 8_192_000);

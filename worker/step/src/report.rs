@@ -59,6 +59,7 @@ pub struct EvaluationCounts {
     /// Mean per sample: cross-entropy without label smoothing for a classifier, otherwise the
     /// task's loss.
     pub loss: f64,
-    /// The values of all other metrics, in the order of their names.
+    /// The values of all other metrics, in the order of their names. A script with a Trainer
+    /// appends its accuracy as it reported it, which may be a percentage, to rank epochs by.
     pub metrics: Vec<f64>,
 }

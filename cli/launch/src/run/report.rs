@@ -56,6 +56,7 @@ impl<'a> Reporter<'a> {
     ) -> anyhow::Result<ExitCode> {
         let warnings = not_finite::final_warnings(&job, &result.view, spec);
         let mut summary = self.summary(job, result);
+        summary.early_stop = early_stop::reason(&result.view, spec);
         let written = self.write(&summary);
         let has_failed = result.outcome == Outcome::Failed;
         if has_failed {
@@ -63,7 +64,7 @@ impl<'a> Reporter<'a> {
             summary.reason = result.diagnostic.summary();
         }
         let mut rows = self.rows(&summary, folder);
-        rows.extend(early_stop::reason(&result.view).map(|reason| ("note", reason)));
+        rows.extend(summary.early_stop.map(|reason| ("note", reason)));
         print_line(table(&rows));
         warnings.iter().for_each(failure::emit);
         if has_failed {

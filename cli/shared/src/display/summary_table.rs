@@ -189,6 +189,7 @@ mod tests {
             outcome: Outcome::Failed,
             reason: "worker 1 ended: killed by signal 9 (SIGKILL)".to_owned(),
             diagnostic: None,
+            early_stop: None,
             spot_notice: false,
             epochs: 1,
             max_epochs: 3,
@@ -239,9 +240,7 @@ mod tests {
 │ logs          ┆ logs/worker-0.log                            │
 │               ┆ logs/worker-1.log                            │
 └───────────────┴──────────────────────────────────────────────┘";
-        assert_eq!(
-            table(&summary_rows(&summary, Path::new("/jobs/ada"))).to_string(),
-            expected
-        );
+        let rows = summary_rows(&summary, Path::new("/jobs/ada"));
+        assert_eq!(table(&rows).to_string(), expected);
     }
 }

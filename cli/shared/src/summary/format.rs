@@ -25,6 +25,9 @@ pub struct RunSummary {
     /// Why the run did not finish, with a code, and with its causes and hints apart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diagnostic: Option<convoy_status::Diagnostic>,
+    /// Why a finished job ended before its last step: `training.patience`, or its script.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub early_stop: Option<String>,
     /// Whether a spot notice, on any of its nodes, stopped the run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spot_notice: bool,
@@ -120,6 +123,7 @@ mod tests {
             outcome: Outcome::Cancelled,
             reason: "interrupted from the keyboard".to_owned(),
             diagnostic: None,
+            early_stop: None,
             spot_notice: false,
             epochs: 3,
             max_epochs: 5,

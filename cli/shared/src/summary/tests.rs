@@ -68,6 +68,7 @@ fn finished_run_is_summarised_from_its_last_view() {
         Duration::from_millis(90_500),
     );
     let expected = RunSummary {
+        early_stop: None,
         format: SUMMARY_FORMAT,
         job: Some(job()),
         outcome: Outcome::Finished,

@@ -104,6 +104,10 @@ pub(super) fn check_finished_parent(
                 .hint("fork an earlier checkpoint with --step"),
         );
     }
+    if parent.runs_trainer_loop() && !has_patience && step < audit.total_steps {
+        return Err(UsageError::new("is where the script stopped the training")
+            .hint("fork an earlier checkpoint with --step"));
+    }
     if !has_patience {
         return Ok(());
     }

@@ -109,6 +109,8 @@ impl Trial {
                     .partial_cmp(&score(other))
                     .unwrap_or(Ordering::Equal)
             }),
+            // The loop of a Trainer may end an epoch without a validation.
+            None if self.spec.runs_trainer_loop() => candidates.rfind(|entry| entry.samples > 0),
             None => candidates.next_back(),
         };
         // The job may not have been evaluated by the end of a short round.

@@ -4,7 +4,7 @@
 
 use super::path;
 use crate::document::Finding;
-use crate::spec::{JobSpec, Precision, ScriptForm, is_default};
+use crate::spec::{JobSpec, Precision, PythonSpec, ScriptForm, is_default};
 
 const IN_MODEL: &str = "remove it: the script's model() builds the model";
 const IN_LOSS: &str = "remove it, and implement this feature in the script's loss()";
@@ -29,6 +29,7 @@ pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
     findings.extend(check_step_form(spec));
     findings.extend(check_sampler(spec));
     findings.extend(check_main(spec));
+    findings.extend(spec.python.iter().flat_map(check_edition));
     findings
 }
 
@@ -71,6 +72,20 @@ fn check_main(spec: &JobSpec) -> Option<Finding> {
         )
         .note("remove this key, or the table [data]")
     })
+}
+
+fn check_edition(python: &PythonSpec) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if !python.accept.is_empty() && python.later_edition().is_none() {
+        let finding = Finding::key(path("python.accept"), "needs python.edition = 2");
+        findings.push(finding.note("set that key, or remove this one: edition 1 only warns"));
+    }
+    if python.load_best && !python.follows_trainer() {
+        let reason = "needs python.main = true and python.edition = 2";
+        let note = "remove it, and get the best model with `convoy fetch --best`";
+        findings.push(Finding::key(path("python.load_best"), reason).note(note));
+    }
+    findings
 }
 
 pub(in crate::spec) fn ignored(key: &str, hint: &str) -> Finding {

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::valid;
 use crate::inputs::InputKind;
+use crate::sample_plan::Batching;
 use crate::spec::{JobSpec, SpecErrors};
 
 const IMAGES: &str = "data.format = 'images'\ndata.train = 'photos'";
@@ -121,4 +122,30 @@ fn ranks_need_equal_shards_which_may_have_one_sample() {
 fn sampler_needs_the_scripts_own_dataset() {
     let keys = format!("{IMAGES}\npython.sampler = true");
     assert_eq!(refused_keys(parse(&keys)), ["python.sampler"]);
+}
+
+#[test]
+fn accepted_features_and_the_best_model_need_edition_2() {
+    let keys = "python.main = true\npython.accept = ['strategy']\npython.load_best = true";
+    assert_eq!(refused_keys(parse(keys)).len(), 2);
+    let spec = parse(&format!("{keys}\npython.edition = 2")).unwrap();
+    assert_eq!(JobSpec::from_json(&spec.to_json().unwrap()).unwrap(), spec);
+    assert!(parse("python.edition = 2\npython.accept = ['']").is_err());
+}
+
+#[test]
+fn only_the_loop_of_a_trainer_keeps_a_short_last_batch() {
+    let batching = |edition, shards, keys| {
+        let spec = parse(&format!(
+            "python.main = true\npython.form = 'step'\npython.edition = {edition}\n\
+             training.data_shards = {shards}\n{keys}"
+        ));
+        spec.unwrap().batching()
+    };
+    let short = Batching::ShortLastBatch { has_sampler: false };
+    assert_eq!(batching(2, 2, ""), short);
+    assert_eq!(batching(1, 2, ""), Batching::FullBatches);
+    assert_eq!(batching(2, 8, ""), Batching::FullBatches);
+    let dropping = batching(2, 2, "training.drop_last = true");
+    assert_eq!(dropping, Batching::FullBatches);
 }

@@ -266,7 +266,8 @@ fn check_evaluation(
         .dataset
         .as_ref()
         .map_or(samples, |dataset| dataset.test_samples);
-    if samples != expected {
+    let has_not_validated = samples == 0 && job.spec.runs_trainer_loop();
+    if samples != expected && !has_not_validated {
         return Err(Rejection::EvaluationIncomplete {
             step,
             given: samples,

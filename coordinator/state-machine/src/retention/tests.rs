@@ -222,3 +222,14 @@ proptest! {
         prop_assert!(fewer_expired.iter().all(|key| expired.contains(&key.step)));
     }
 }
+
+#[test]
+fn epoch_of_a_trainer_loop_that_measured_nothing_is_not_the_best() {
+    let checkpoints = [10, 20].map(checkpoint);
+    let unmeasured = Evaluation {
+        samples: 0,
+        ..evaluation(20, 0)
+    };
+    let evaluations = [evaluation(10, 0), unmeasured];
+    assert_eq!(best_step(&checkpoints, &evaluations), Some(StepIndex(10)));
+}

@@ -277,6 +277,8 @@ impl JobChecker {
         }
         let recorded = job.ledger();
         let ledger = Ledger {
+            script_may_stop: false,
+            seed: 0,
             fork: None,
             samples: recorded.samples,
             is_resampled: false,

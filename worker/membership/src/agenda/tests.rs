@@ -347,3 +347,28 @@ fn checkpoint_of_an_epoch_waits_for_a_requested_one_instead_of_being_skipped() {
         "{task:?}"
     );
 }
+
+#[test]
+fn step_after_which_the_script_stops_gets_an_evaluation_and_the_final_checkpoint() {
+    for patience in [None, NonZeroU32::new(5)] {
+        let timeline = JobTimeline {
+            patience,
+            ..TIMELINE
+        };
+        let mut agenda = agenda_at(timeline, 13, Phase::Train);
+        agenda.set_timeline(timeline.stopped_after(StepIndex(14)));
+        agenda.on_step_completed(1);
+        let (mut final_checkpoints, mut evaluated) = (0, Vec::new());
+        loop {
+            let task = agenda.next_task(Some(Successor::Group));
+            match task {
+                WorkerTask::Save(due) => final_checkpoints += u32::from(due.is_final),
+                WorkerTask::Evaluate { epoch } => evaluated.push(epoch),
+                WorkerTask::Done => break,
+                WorkerTask::Step { .. } | WorkerTask::Switch => panic!("the job has ended"),
+            }
+            complete_task(&mut agenda, task, 0);
+        }
+        assert_eq!((final_checkpoints, evaluated), (1, vec![EpochIndex(1)]));
+    }
+}

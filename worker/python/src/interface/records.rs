@@ -45,6 +45,8 @@ records! {
         are_weights_finite: bool,
         learning_rate: f64,
         trace: Vec<String>,
+        validation_seconds: Option<f64>,
+        wants_to_stop: bool,
     }
 
     struct Image as "data.samples.Image" {

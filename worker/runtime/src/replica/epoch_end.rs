@@ -1,9 +1,10 @@
 //! The results of a finished epoch: its evaluation, and the counts of its trained and skipped
 //! samples.
 
+use convoy_common::best::{RankingMetric, is_reserved};
 use convoy_common::ids::StepIndex;
 use convoy_common::ledger::EpochSums;
-use convoy_common::metrics::{ACCURACY, LOSS, Metric};
+use convoy_common::metrics::{ACCURACY, LOSS, Metric, NO_LOSS};
 use convoy_common::skipped::SkippedSamples;
 use convoy_step::report::EvaluationCounts;
 
@@ -45,10 +46,23 @@ impl EpochEnd {
         self.validation.as_ref().unwrap_or(&self.counts)
     }
 
+    /// The score by `ranking`, or `None` if that is the count of correct predictions.
+    pub(crate) fn score(&self, names: &[String], ranking: &RankingMetric) -> Option<u64> {
+        let custom_count = names.iter().filter(|name| !is_reserved(name)).count();
+        match self.counts.metrics.get(custom_count) {
+            // See `EvaluationCounts::metrics`.
+            Some(accuracy) if ranking.metric == ACCURACY => Some(ranking.score_value(*accuracy)),
+            Some(_) | None => ranking.score(&self.metrics(names)),
+        }
+    }
+
     /// Pairs the values with the network's metric [`names`](convoy_common::metrics::names).
     /// Accuracy and loss have their own fields; the other names take their values from `metrics`,
-    /// in order.
+    /// in order. There are none if the epoch ended without a validation.
     pub(super) fn metrics(&self, names: &[String]) -> Vec<Metric> {
+        if self.counts.samples == 0 && self.counts.loss == NO_LOSS {
+            return Vec::new();
+        }
         // A group with a worker of an older release measures only a prefix of `names`.
         let values = |counts: &EvaluationCounts| -> Vec<f64> {
             let mut remaining = counts.metrics.iter().copied();

@@ -102,6 +102,7 @@ impl Training {
         Event::Evaluated(Box::new(EvaluationReport {
             generation: self.agenda.position().generation,
             metrics: end.metrics(&self.loaded.job.metric_names),
+            score: end.score(&self.loaded.job.metric_names, &self.loaded.ranking),
             ranking: self.loaded.ranking.clone(),
             end,
             classes,

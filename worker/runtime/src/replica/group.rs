@@ -307,6 +307,7 @@ impl Training {
             ring.connect_devices()?;
             hand_over(ring, &handover, engine, &local)
         })?;
+        self.agenda.set_timeline(self.loaded.timeline());
         self.agenda.set_position(generation, synced.position);
         self.digest = Some(synced.state_digest);
         self.progress.set_history(synced.history);
@@ -386,9 +387,7 @@ impl Training {
             Err(EngineError::Restore(cause)) => return Err(JoinError::Restore { step, cause }),
             restored => restored?,
         }
-        let counts = engine.state_counts();
-        self.agenda
-            .restore(parent, step, counts.accounting.samples, counts.best);
+        self.loaded.restore_agenda(&mut self.agenda, parent, step);
         self.progress.on_restored();
         self.digest = None;
         // The coordinators keep the time account up to this point.

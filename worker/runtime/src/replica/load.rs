@@ -7,11 +7,12 @@ use convoy_common::best::RankingMetric;
 use convoy_common::ids::{EpochIndex, Generation, StepIndex, WorkerRef};
 use convoy_common::metrics::{LOSS, Metric};
 use convoy_common::spec::JobSpec;
+use convoy_common::timeline::JobTimeline;
 use convoy_data::Files;
 use convoy_engine::numerics::NumericsClass;
 use convoy_engine::{Engine, EngineError, EngineLoader, JobDescription};
 use convoy_membership::Agenda;
-use convoy_step::state::{Accounting, StateCounts};
+use convoy_step::state::Accounting;
 
 use super::epoch_end::EpochEnd;
 
@@ -72,9 +73,25 @@ impl LoadedJob {
         })
     }
 
+    /// The job's timeline, given the current state.
+    pub(super) fn timeline(&self) -> JobTimeline {
+        let planned = self.job.plan.timeline;
+        match self.engine.stopped_after() {
+            Some(step) => planned.stopped_after(step),
+            None => planned,
+        }
+    }
+
     /// The sample count and hash sum that `epoch` must reach if no sample is lost or repeated.
     pub(super) fn planned_sums(&self, epoch: EpochIndex) -> Accounting {
         let plan = &self.job.plan.samples;
+        if let Some(step) = self.engine.stopped_after() {
+            let sums = plan.sums_until(step, self.spec.training.seed);
+            return Accounting {
+                samples: sums.samples,
+                hash_sum: sums.hash_sum,
+            };
+        }
         let planned = || Accounting::planned(plan, epoch);
         // Epochs of equal length have equal sums, so reuse those of the first epoch.
         if plan.epoch_samples(epoch) == plan.epoch_samples(EpochIndex(0)) {
@@ -86,7 +103,7 @@ impl LoadedJob {
     /// Ranks an epoch's evaluation, and records it in the state. Returns its metrics.
     pub(super) fn finish_epoch(&mut self, end: &EpochEnd) -> Result<Vec<Metric>, EngineError> {
         let metrics = end.metrics(&self.job.metric_names);
-        let score = self.ranking.score(&metrics);
+        let score = end.score(&self.job.metric_names, &self.ranking);
         let score = score.unwrap_or(end.ranking_counts().correct);
         self.engine.finish_epoch(end.step, score, &metrics)?;
         Ok(metrics)
@@ -97,16 +114,15 @@ impl LoadedJob {
     pub(super) fn agenda(&self) -> Agenda {
         let mut agenda = Agenda::new(self.job.plan.timeline);
         if let Some(fork) = &self.spec.fork {
-            let StateCounts {
-                accounting, best, ..
-            } = self.engine.state_counts();
-            agenda.restore(
-                Generation(0),
-                StepIndex(fork.step),
-                accounting.samples,
-                best,
-            );
+            self.restore_agenda(&mut agenda, Generation(0), StepIndex(fork.step));
         }
         agenda
+    }
+
+    /// Moves `agenda` to the state after `step` steps, which the engine has just restored.
+    pub(super) fn restore_agenda(&self, agenda: &mut Agenda, parent: Generation, step: StepIndex) {
+        let counts = self.engine.state_counts();
+        agenda.set_timeline(self.timeline());
+        agenda.restore(parent, step, counts.accounting.samples, counts.best);
     }
 }

@@ -151,6 +151,8 @@ pub(crate) struct EvaluationReport {
     /// The named metrics of `end`.
     pub(crate) metrics: Vec<Metric>,
     pub(crate) ranking: RankingMetric,
+    /// See [`EpochEnd::score`].
+    pub(crate) score: Option<u64>,
     /// Per-class results. Only one member reports them.
     pub(crate) classes: Vec<ClassResult>,
 }

@@ -164,9 +164,8 @@ impl Replay {
     fn restore(&mut self, state: &Path, step: StepIndex) -> anyhow::Result<()> {
         let state = StateFile::read(WeightsFile::open(state)?)?;
         self.loaded.engine.restore(state.tensors().collect())?;
-        let counts = self.loaded.engine.state_counts();
-        self.agenda
-            .restore(Generation(0), step, counts.accounting.samples, counts.best);
+        self.loaded
+            .restore_agenda(&mut self.agenda, Generation(0), step);
         self.is_prefetching = false;
         Ok(())
     }
@@ -216,6 +215,7 @@ impl Replay {
         self.prefetch()?;
         let request = self.step_request();
         let report = self.loaded.engine.step(request)?;
+        self.agenda.set_timeline(self.loaded.timeline());
         // 0 members are writing a checkpoint.
         self.agenda.on_step_completed(0);
         Ok(Reply::Stepped {

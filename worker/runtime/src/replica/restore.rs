@@ -58,6 +58,10 @@ fn continue_parent(
     };
     restore_file(path, fork, engine)
         .map_err(|error| diagnose(error.as_ref(), Code::STATE_MISMATCH))?;
+    if engine.stopped_after().is_some() {
+        let error = invalid("the script has stopped the training at this step");
+        return Err(error.hint("fork an earlier checkpoint with --step"));
+    }
     let counts = engine.state_counts();
     let (samples, best) = (counts.accounting.samples, counts.best);
     if timeline.phase_after_restore(StepIndex(fork.step), samples, best) == Phase::Finish {

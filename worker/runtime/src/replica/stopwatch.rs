@@ -29,6 +29,27 @@ impl Training {
         self.progress.time.record(activity, elapsed);
     }
 
+    /// Records the latest step for the search for stragglers. A step with a validation is left out,
+    /// since the members' shares of that may differ.
+    pub(super) fn record_speed(&self, shards: usize, has_cache_grown: bool) {
+        let engine = &self.loaded.engine;
+        if engine.validation_time().is_some() {
+            return;
+        }
+        self.liveness
+            .record_step(engine.times(), shards, has_cache_grown);
+        self.liveness.record_loading(engine.loading_time());
+    }
+
+    /// Returns the time of the latest step, less any validation in it, which counts as evaluation.
+    pub(super) fn take_step_time(&mut self) -> Duration {
+        let elapsed = self.stopwatch.lap();
+        let validation = self.loaded.engine.validation_time().unwrap_or_default();
+        let validation = validation.min(elapsed);
+        self.progress.time.record(Activity::Evaluation, validation);
+        elapsed.saturating_sub(validation)
+    }
+
     /// Call when a group of workers starts training. Opens a time account if the job is new or was
     /// restored. All workers use the group's formation time as its start, so that it identifies the
     /// account no matter which worker reports it.

@@ -251,12 +251,8 @@ impl Training {
             Err(error) if error.is_dispute() => return Err(self.explain_dispute(group, error)),
             result => result?,
         };
-        let times = self.loaded.engine.times();
         let has_cache_grown = self.loaded.engine.cached_samples() > cached_before;
-        self.liveness
-            .record_step(times, request.shards, has_cache_grown);
-        self.liveness
-            .record_loading(self.loaded.engine.loading_time());
+        self.record_speed(request.shards, has_cache_grown);
         self.advance(epoch, &report)?;
         // Benchmarks rely on this log event.
         tracing::trace!(
@@ -268,7 +264,7 @@ impl Training {
         if all_ready_to_switch(armed, report.next_generation_sum, members) {
             self.decide_to_switch();
         }
-        let (completed, elapsed) = (self.completed(), self.stopwatch.lap());
+        let (completed, elapsed) = (self.completed(), self.take_step_time());
         self.progress
             .record_step(completed, epoch, &report, group.roles.owners(), elapsed);
         if let Some(skipped) = self.loaded.engine.skipped_samples() {
@@ -321,6 +317,7 @@ impl Training {
     /// Advances the position by one step. At the end of an epoch, verifies its sample accounting.
     fn advance(&mut self, epoch: EpochIndex, report: &StepReport) -> Result<(), EngineError> {
         self.digest = None;
+        self.agenda.set_timeline(self.loaded.timeline());
         self.agenda.on_step_completed(report.writers);
         self.checkpoint_timer.on_step_completed(report);
         if self.checkpoint_timer.is_due(report) {
