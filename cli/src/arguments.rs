@@ -5,6 +5,7 @@ mod checkpoint;
 mod cluster;
 mod data;
 mod exec;
+mod finish;
 mod help;
 mod host;
 mod jobs;
@@ -45,6 +46,7 @@ pub(crate) use data::{
     SplitName,
 };
 pub(crate) use exec::{CommandFlags, ExecArguments};
+pub(crate) use finish::FinishArguments;
 pub(crate) use host::{HostOptions, InitArguments, JoinArguments};
 pub(crate) use jobs::{
     CancelArguments, DescribeArguments, DrainArguments, EventsArguments, ForgetArguments,
@@ -153,6 +155,8 @@ pub(crate) enum Command {
     Rm(RmArguments),
     /// Run `rm` on all old jobs.
     Prune(PruneArguments),
+    /// Run the rest of a Trainer script, after its job has finished.
+    Finish(FinishArguments),
     /// Download a job's model or output files from a cluster.
     Fetch(FetchArguments),
     /// Run a trained model on images.

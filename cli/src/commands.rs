@@ -20,6 +20,7 @@ mod events;
 mod exec;
 mod export;
 mod fetch;
+mod finish;
 mod forget;
 mod fork;
 mod host;
@@ -101,6 +102,7 @@ pub(crate) fn dispatch(command: &mut Command) -> anyhow::Result<ExitCode> {
         Command::Resume(arguments) => pause::resume(arguments),
         Command::Events(arguments) => events::events(arguments),
         Command::Fetch(arguments) => fetch::fetch(arguments),
+        Command::Finish(arguments) => finish::finish(arguments),
         Command::New(arguments) => new::new(arguments),
         Command::Predict(arguments) => predict::predict(arguments),
         Command::Evaluate(arguments) => evaluate::evaluate(arguments),

@@ -16,6 +16,7 @@ mod not_found;
 mod output_files;
 mod ranking;
 mod replay_worker;
+mod rest_of_script;
 mod script_check;
 mod search_space;
 mod shards;

@@ -47,6 +47,8 @@ pub(crate) struct Version {
     /// The nodes that can serve this version. There are several if they share a folder, or if the
     /// file was copied from a drained node.
     sources: Vec<Source>,
+    /// Set instead of `sources` for a file that `convoy finish` keeps on this machine.
+    local_file: Option<PathBuf>,
 }
 
 struct Source {
@@ -99,6 +101,24 @@ impl Listing {
         }
     }
 
+    /// Adds the files below a `folder` of this machine, as the newest versions.
+    pub(crate) fn add_local(&mut self, folder: &Path) {
+        for file in files_below(folder) {
+            let (Ok(path), Ok(metadata)) = (file.strip_prefix(folder), file.metadata()) else {
+                continue;
+            };
+            let versions = self.files.entry(path.to_owned()).or_default();
+            let version = Version {
+                origin: "finish".to_owned(),
+                bytes: metadata.len(),
+                modified_unix_s: u64::MAX,
+                sources: Vec::new(),
+                local_file: Some(file),
+            };
+            versions.insert(0, version);
+        }
+    }
+
     pub(crate) fn add(&mut self, node: &str, files: Vec<v1::OutputFile>) {
         self.has_response = true;
         for file in files {
@@ -122,6 +142,7 @@ impl Listing {
                     bytes: file.bytes,
                     modified_unix_s: file.modified_unix_s,
                     sources: Vec::new(),
+                    local_file: None,
                 };
                 versions.insert(index, version);
                 index
@@ -130,6 +151,19 @@ impl Listing {
             versions[index].sources.push(Source { node, file });
         }
     }
+}
+
+/// The regular files below a `folder` of this machine that can be listed. Follows no links.
+pub(crate) fn files_below(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        match entry.file_type() {
+            Ok(kind) if kind.is_dir() => files.extend(files_below(&entry.path())),
+            Ok(kind) if kind.is_file() => files.push(entry.path()),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    files
 }
 
 /// The node on which the script wrote `file`, and its path there.
@@ -202,6 +236,12 @@ impl Version {
         spool: &mut File,
         progress: &Progress,
     ) -> anyhow::Result<()> {
+        if let Some(file) = &self.local_file {
+            spool.set_len(0)?;
+            spool.rewind()?;
+            progress.advance(std::io::copy(&mut File::open(file)?, spool)?)?;
+            return Ok(spool.rewind()?);
+        }
         let mut result = Err(anyhow!("no node has the file"));
         for source in &self.sources {
             result = source.download(job, spool, progress).await;

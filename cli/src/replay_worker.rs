@@ -28,11 +28,12 @@ use convoy_replay::protocol::{
 use convoy_session::OUTPUT_VARIABLE;
 use tempfile::TempDir;
 
+use crate::arguments::FinishArguments;
 use crate::checkpoints::Checkpoint;
 use crate::job_locator::LocatedJob;
 use crate::script_check::has_gpu;
 use crate::trust::{Author, TrustFlag};
-use inputs::LocalInputs;
+pub(crate) use inputs::LocalInputs;
 use process::WorkerProcess;
 pub(crate) use progress::StepProgress;
 
@@ -62,6 +63,16 @@ pub(crate) struct ReplayFlags {
     /// The job's model.init, if the nodes can't provide it.
     #[arg(long, value_name = "FILE")]
     init: Option<PathBuf>,
+}
+
+impl ReplayFlags {
+    pub(crate) fn for_finish(arguments: &FinishArguments) -> Self {
+        Self {
+            python: arguments.python.clone(),
+            spec_folder: arguments.spec_folder.clone(),
+            ..Self::default()
+        }
+    }
 }
 
 /// A worker that has loaded a job, and has the state with which the job began.
@@ -288,7 +299,7 @@ impl ReplayWorker {
     }
 }
 
-fn write_state(checkpoint: &Checkpoint, file: &Path) -> anyhow::Result<()> {
+pub(crate) fn write_state(checkpoint: &Checkpoint, file: &Path) -> anyhow::Result<()> {
     let tensors = Vec::from_iter(checkpoint.stored.tensors(""));
     Ok(write_weights(file, &BTreeMap::new(), &tensors)?)
 }

@@ -2,6 +2,7 @@
 
 mod compiled;
 mod edits;
+mod finishing;
 mod frameworks;
 mod hangs;
 mod loading;

@@ -11,6 +11,7 @@ mod admission;
 mod bucket_access;
 mod data_digest;
 mod description;
+mod ending;
 mod finished;
 mod follow;
 mod job_number;
@@ -44,6 +45,7 @@ use convoy_common::spec::JobSpec;
 
 pub use data_digest::hash_local_data;
 pub use description::ShardWarning;
+pub use ending::{RestOfScript, RunEnd, has_rest_of_script};
 pub use finished::best_step;
 pub use job_number::find_running;
 pub use options::RunOptions;
@@ -61,7 +63,7 @@ pub fn run(
     options: &RunOptions,
     read_spec: impl FnOnce() -> anyhow::Result<SpecFile>,
     shard_warning: ShardWarning,
-) -> anyhow::Result<ExitCode> {
+) -> anyhow::Result<RunEnd> {
     let reporter = Reporter::new(options);
     let flags = LaunchFlags {
         rendezvous: &options.rendezvous,
@@ -106,8 +108,10 @@ pub fn run(
         }
     }
     let spec_file = match finished_summary {
-        Ok(Some(_)) if is_secondary => return Ok(ExitCode::SUCCESS),
-        Ok(Some(summary)) => return reporter.already_finished(&summary),
+        Ok(Some(_)) if is_secondary => return Ok(ExitCode::SUCCESS.into()),
+        Ok(Some(summary)) => {
+            return end_finished_run(options, &launch, &spec_file?, reporter, summary);
+        }
         Ok(None) => spec_file,
         Err(error) => Err(error),
     };
@@ -120,9 +124,33 @@ pub fn run(
         };
         match admitted.map_err(|error| startup_reporter.failure(None, error))? {
             ControlFlow::Continue(run) => lifecycle::run(run, reporter, shard_warning).await,
-            ControlFlow::Break(code) => Ok(code),
+            ControlFlow::Break(code) => Ok(code.into()),
         }
     })
+}
+
+/// Ends a run whose job had finished before. The rest of its script may not have completed then.
+fn end_finished_run(
+    options: &RunOptions,
+    launch: &LaunchConfig,
+    file: &SpecFile,
+    reporter: Reporter<'_>,
+    summary: RunSummary,
+) -> anyhow::Result<RunEnd> {
+    let mut end = RunEnd::from(reporter.already_finished(&summary)?);
+    // The nodes of another rendezvous don't meet now, so they can't choose one among them.
+    let is_only_node = options.workers.is_some() || launch.slurm.is_some();
+    if let Some(job) = summary.job
+        && is_only_node
+        && has_rest_of_script(&file.spec)
+        && crate::archive::contains(&options.work_dir, &job)
+    {
+        end.rest_of_script = Some(RestOfScript {
+            job,
+            is_interrupted: false,
+        });
+    }
+    Ok(end)
 }
 
 /// The summary of the job that `--resume-or-start` means, from the work folder or the bucket.

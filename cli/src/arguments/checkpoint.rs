@@ -73,9 +73,19 @@ pub(crate) struct FetchArguments {
     pub(crate) files: bool,
     #[command(flatten)]
     pub(crate) choice: CheckpointChoice,
+    /// Use the newest checkpoint, even if the job's Trainer script ends with other weights, such as
+    /// the best or averaged ones.
+    #[arg(long, conflicts_with_all = ["step", "best"])]
+    pub(crate) last: bool,
     /// Overwrite existing files.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) locator: JobLocator,
+}
+
+impl FetchArguments {
+    pub(crate) fn chooses_checkpoint(&self) -> bool {
+        self.choice.step.is_some() || self.choice.best || self.last
+    }
 }

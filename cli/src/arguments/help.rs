@@ -16,7 +16,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Training", &["run", "submit", "exec", "torchrun", "sweep", "fork", "resubmit"]),
     ("Monitoring", &["ps", "runs", "describe", "logs", "events", "metrics", "top", "dashboard", "track"]),
     ("Job control", &["pause", "resume", "cancel", "scale", "priority", "rm", "prune"]),
-    ("Trained model", &["fetch", "predict", "evaluate", "export", "checkpoint"]),
+    ("Trained model", &["finish", "fetch", "predict", "evaluate", "export", "checkpoint"]),
     ("Debugging", &["stack", "replay", "samples", "verify", "audit"]),
     ("Cluster", &["cluster", "join", "nodes", "drain", "forget", "kubernetes"]),
     ("User", &["login", "user", "token", "quota", "limit", "usage"]),

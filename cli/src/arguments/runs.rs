@@ -29,6 +29,9 @@ pub(crate) struct RunArguments {
     /// background.
     #[arg(long, value_name = "TRACKER")]
     pub(crate) track: Option<Tracker>,
+    /// Don't run the rest of a Trainer script after training; `convoy finish` can do so later.
+    #[arg(long)]
+    pub(crate) no_finish: bool,
     #[command(flatten)]
     pub(crate) options: RunOptions,
 }
@@ -72,6 +75,9 @@ pub(crate) struct ForkArguments {
     /// On this machine, resume the newest or the named fork that the same command started.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, value_parser = job_id)]
     pub(crate) resume: Option<Option<JobId>>,
+    /// On this machine, don't run the rest of a Trainer script after training.
+    #[arg(long)]
+    pub(crate) no_finish: bool,
     /// In a cluster, follow the fork until it ends; Ctrl-C cancels it.
     #[arg(long)]
     pub(crate) wait: bool,

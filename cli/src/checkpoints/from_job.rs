@@ -126,7 +126,7 @@ pub(super) fn best_manifest(view: &v1::JobView) -> anyhow::Result<Manifest> {
 }
 
 /// Warns if a better checkpoint than the best one that is left was lost or not kept.
-fn warn_unless_best(view: &v1::JobView) {
+pub(crate) fn warn_unless_best(view: &v1::JobView) {
     if let Some(lost) = view.lost_checkpoints.values().next_back() {
         emit(&Diagnostic::warning(
             Code::INVALID_CHECKPOINT,
@@ -194,7 +194,7 @@ fn no_checkpoint_error(view: &v1::JobView, is_over: bool) -> Diagnostic {
 }
 
 /// Fails if the requested checkpoint was lost, so that another is not silently used instead.
-fn check_not_lost(view: &v1::JobView, choice: CheckpointChoice) -> anyhow::Result<()> {
+pub(crate) fn check_not_lost(view: &v1::JobView, choice: CheckpointChoice) -> anyhow::Result<()> {
     let retained = view.checkpoints.iter().map(|retained| retained.step);
     let newest = retained
         .clone()

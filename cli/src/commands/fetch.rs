@@ -2,6 +2,7 @@
 
 mod files;
 mod layout;
+mod model;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -15,14 +16,13 @@ use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::job_kind::JobKind;
 use convoy_common::spec::PORTING_HINT;
-use convoy_output::print_line;
 use convoy_status::JobViewKind;
 
 use super::block_on;
-use super::checkpoint::{export_summary, warn_about_extension};
+use super::checkpoint::warn_about_extension;
 use crate::arguments::FetchArguments;
-use crate::checkpoints::from_job;
 use crate::job_locator::{JobSource, LocatedJob};
+use model::Selection;
 
 pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
     if arguments.files {
@@ -32,7 +32,7 @@ pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
                 .hint("specify the job by its id, or omit --files")
         );
     }
-    let is_chosen = arguments.choice.step.is_some() || arguments.choice.best;
+    let is_chosen = arguments.chooses_checkpoint();
     let fetch = async |job: &LocatedJob| {
         match job.view.kind() {
             JobKind::Training if !arguments.files => fetch_model(job, arguments).await?,
@@ -69,13 +69,10 @@ fn warn_about_skipped_steps(job: &LocatedJob) {
 
 async fn fetch_model(job: &LocatedJob, arguments: &FetchArguments) -> anyhow::Result<()> {
     let check = |step| check_output(&output_path(arguments, &job.id, step), arguments.force);
-    let checkpoint = from_job::read(job, arguments.choice, check).await?;
-    let out = output_path(
-        arguments,
-        &checkpoint.manifest.job,
-        checkpoint.manifest.step.0,
-    );
-    print_line(export_summary(&checkpoint.export(&out, arguments.force)?));
+    let selection = Selection::new(job, arguments).await?;
+    let model = selection.read(job, check).await?;
+    let out = output_path(arguments, &job.id, model.step());
+    model.save(&out, arguments.force)?;
     warn_about_extension(&out);
     Ok(())
 }

@@ -129,6 +129,7 @@ async fn prepare_run(
     argv.extend(arguments.verbose.then(|| "--verbose".into()));
     let mut run = RunArguments::try_parse_from(argv)?;
     run.spec.settings = arguments.spares.added_to(&arguments.settings);
+    run.no_finish = arguments.no_finish;
     run.options.resume.clone_from(&arguments.resume);
     run.options.python.clone_from(&arguments.python);
     Ok(NextAction::Run(run.into()))

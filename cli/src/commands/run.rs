@@ -1,6 +1,7 @@
 //! `convoy run`: reads the spec and hands it to [`convoy_launch`], which runs the job. With
 //! `--track`, also starts the export of metrics to an experiment tracker.
 
+mod finishing;
 mod from_bucket;
 
 use std::process::ExitCode;
@@ -15,7 +16,7 @@ use convoy_common::bucket::is_bucket;
 use convoy_common::diagnostic::{Diagnostic, Severity};
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
-use convoy_launch::run::{RunOptions, SpecFile};
+use convoy_launch::run::{RunEnd, RunOptions, SpecFile};
 
 use super::track::background::Exporter;
 use crate::arguments::RunArguments;
@@ -27,10 +28,19 @@ use crate::trust::TrustFlag;
 const ID_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn run(arguments: &mut RunArguments) -> anyhow::Result<ExitCode> {
+    let end = train(arguments)?;
+    if let Some(rest) = &end.rest_of_script {
+        finishing::start(rest, arguments)?;
+    }
+    Ok(end.code)
+}
+
+fn train(arguments: &mut RunArguments) -> anyhow::Result<RunEnd> {
     let RunArguments {
         spec,
         trust,
         track,
+        no_finish: _,
         options,
     } = arguments;
     options.names_stored_job = spec.path.to_str().is_some_and(is_bucket);
@@ -76,7 +86,7 @@ fn launch(
     trust: TrustFlag,
     options: &RunOptions,
     exporter: Option<&Exporter>,
-) -> anyhow::Result<ExitCode> {
+) -> anyhow::Result<RunEnd> {
     let read_spec = || {
         exporter.map_or(Ok(()), Exporter::check)?;
         if options.names_stored_job {

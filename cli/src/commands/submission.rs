@@ -13,11 +13,12 @@ use convoy_common::ids::JobId;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{JobSpec, SpecTooLong, check_message_size};
 use convoy_launch::bucket::Lineage;
-use convoy_launch::run::follow_cluster_job;
+use convoy_launch::run::{follow_cluster_job, has_rest_of_script};
 use convoy_output::print_line;
 use convoy_status::job_diagnostic;
 
 use super::track::background::Exporter;
+use crate::rest_of_script::pending_note;
 
 /// How `--wait` follows a job.
 pub(super) struct Wait {
@@ -48,18 +49,17 @@ pub(super) async fn submit_job(
     print_line(&job);
     exporter.inspect(|exporter| exporter.start(&job));
     warn_if_too_large(jobs, &job).await;
-    let Some((wait, interrupts)) = wait.zip(interrupts) else {
-        return Ok(ExitCode::SUCCESS);
-    };
-    follow_cluster_job(
-        jobs.clone(),
-        job,
-        interrupts,
-        wait.style,
-        wait.started,
-        spec.ok().as_ref(),
-    )
-    .await
+    let mut code = ExitCode::SUCCESS;
+    if let Some((Wait { style, started }, interrupts)) = wait.zip(interrupts) {
+        let spec = spec.as_ref().ok();
+        code =
+            follow_cluster_job(jobs.clone(), job.clone(), interrupts, style, started, spec).await?;
+    }
+    // This machine may lack the data and the GPUs, so the user decides where the rest runs.
+    if code == ExitCode::SUCCESS && spec.is_ok_and(|spec| has_rest_of_script(&spec)) {
+        emit(&pending_note(job.as_str(), None));
+    }
+    Ok(code)
 }
 
 /// Checks the size of the spec. Coordinators do so too, but released ones don't.

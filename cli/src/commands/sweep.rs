@@ -19,6 +19,7 @@ use convoy_cli::settings::Setting;
 use convoy_client::JobsClient;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::DataFiles;
+use convoy_launch::run::has_rest_of_script;
 use convoy_output::eprint_line;
 use futures::{StreamExt, stream};
 use tokio::sync::watch;
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 use super::block_on;
 use crate::arguments::SweepArguments;
 use crate::job_locator::JobLocator;
+use crate::rest_of_script::pending_note;
 use crate::search_space::{self, MAX_TRIALS};
 use crate::spec_source::SpecSource;
 use cluster::ClusterQueue;
@@ -82,6 +84,7 @@ pub(crate) fn sweep(arguments: &SweepArguments) -> anyhow::Result<ExitCode> {
             }
         }
         ranking::print(&trials, arguments.output)?;
+        sweep.note_rest_of_script(&trials);
         let has_result = trials.iter().any(|trial| trial.failure.is_none());
         Ok(if has_result {
             ExitCode::SUCCESS
@@ -122,6 +125,18 @@ impl<'a> Sweep<'a> {
             sweep.queue = Some(ClusterQueue::connect(jobs, arguments.workers).await?);
         }
         Ok(sweep)
+    }
+
+    /// Names the command that runs the rest of the best trial's script, since no trial runs it.
+    fn note_rest_of_script(&self, ranked_trials: &[Trial]) {
+        if let Some(best) = ranked_trials.first()
+            && let Some(job) = &best.job
+            && best.failure.is_none()
+            && has_rest_of_script(&best.spec)
+        {
+            let work_dir = self.queue.is_none().then_some(&*self.arguments.work_dir);
+            emit(&pending_note(&job.job, work_dir));
+        }
     }
 
     fn job_locator(&self) -> JobLocator {

@@ -30,16 +30,16 @@ use crate::job_locator::LocatedJob;
 
 /// A job's inputs on this machine. They are protected from deletion until this value is dropped.
 #[derive(Default)]
-pub(super) struct LocalInputs {
+pub(crate) struct LocalInputs {
     /// The variables that point a worker to the code and the data.
-    pub(super) environment: Vec<(&'static str, OsString)>,
+    pub(crate) environment: Vec<(&'static str, OsString)>,
     /// The working directory, if the job has a script.
-    pub(super) script_folder: Option<PathBuf>,
+    pub(crate) script_folder: Option<PathBuf>,
     /// A warning for each input that may differ from what the job pinned.
-    pub(super) unpinned: Vec<String>,
-    pub(super) pinned_code: Option<Arc<PinnedFiles>>,
+    pub(crate) unpinned: Vec<String>,
+    pub(crate) pinned_code: Option<Arc<PinnedFiles>>,
     /// Present if the job has a script.
-    pub(super) python: Option<LocalPython>,
+    pub(crate) python: Option<LocalPython>,
     cache: Option<BlockServer>,
     claims: Vec<Arc<Claim>>,
     parent_state: Option<TempDir>,
@@ -69,7 +69,7 @@ struct Stager<'a> {
 impl LocalInputs {
     /// Fetches the inputs, and rewrites the relative paths in `spec` to point to them. If `code` is
     /// given, the script comes from that folder instead.
-    pub(super) async fn stage(
+    pub(crate) async fn stage(
         job: &LocatedJob,
         flags: &ReplayFlags,
         code: Option<&Path>,

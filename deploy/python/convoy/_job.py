@@ -154,9 +154,9 @@ class Job:
     def download(
         self, path: StrPath, *, best: bool = False, step: int | None = None, force: bool = False
     ) -> Path:
-        """Saves the model of the newest checkpoint as safetensors, and returns the file's path.
+        """Saves the job's model as safetensors, like `convoy fetch`, and returns the file's path.
 
-        `best` or `step` selects another checkpoint. `force` overwrites an existing file.
+        `best` or `step` selects a checkpoint. `force` overwrites an existing file.
         """
         if self.status.get("command"):
             raise ConvoyError(

@@ -13,6 +13,8 @@ from pathlib import Path
 from ._command import ConvoyError, exit_text, spawn, with_code
 
 POLL_INTERVAL_S = 0.02
+# How `convoy finish` announces the code after a Trainer's call, whose output follows.
+FINISH_LINE = "\nrunning the rest of the script"
 
 
 def warning_lines(log: str) -> Iterator[str]:
@@ -35,9 +37,7 @@ class RunProcess:
         with tempfile.TemporaryDirectory() as folder:
             id_file = Path(folder, "id")
             self._process = spawn(
-                ["run", "--plain", f"--id-file={id_file}", *arguments],
-                subprocess.DEVNULL,
-                self._log,
+                ["run", "--plain", f"--id-file={id_file}", *arguments], self._log, self._log
             )
             # Reap the process when it exits, even if nobody calls `wait`.
             threading.Thread(target=self._process.wait, daemon=True).start()
@@ -55,15 +55,22 @@ class RunProcess:
             self.job = id_file.read_text().strip()
 
     def wait(self, timeout: float | None) -> str:
-        """Waits for the exit, and prints the run's warnings once.
+        """Waits for the exit, and prints the run's warnings and the output of the rest of a
+        Trainer script once.
 
         Returns the run's error message, or "" if there is none. The job's state may lack this
         error.
         """
         code = self._process.wait(timeout)
         log = os.pread(self._log.fileno(), os.fstat(self._log.fileno()).st_size, 0)
-        progress, _, error = ("\n" + log.decode(errors="replace")).partition("\nerror: ")
+        training, line, rest = ("\n" + log.decode(errors="replace")).partition(FINISH_LINE)
+        progress, _, error = training.partition("\nerror: ")
+        # The script may print such a line too, so only the last one of a failed run counts.
+        if code != 0 and "\nerror: " in rest:
+            rest, _, error = rest.rpartition("\nerror: ")
         if not self._has_warned:
             self._has_warned = True
             sys.stderr.writelines(warning_lines(progress))
+            if line:
+                print((line + rest).strip())
         return exit_text(code) if code < 0 else error.strip()

@@ -2,7 +2,7 @@
 //
 // When a job is submitted, Convoy pins its code folder: it takes a snapshot of the files. This
 // library redirects reads of such a file from its original path to the pinned copy, so that later
-// edits don't affect the job. Writes, and all other files, are left alone.
+// edits don't affect the job. Writes, and all other files, are left alone, but writes can be logged.
 //
 // The wrappers get their symbol names from asm labels instead of being declared under those names,
 // because the declarations in glibc's headers differ between versions.
@@ -54,18 +54,36 @@ static const char *path_to_open(const Entry *entry, const char *path, int flags)
     return path;
 }
 
+// Appends `path` and a NUL to the file `list`, in one write.
+static void append_path(const char *list, const char *path) {
+    int saved = errno;
+    int file = syscall(SYS_openat, AT_FDCWD, list, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0666);
+    if (file >= 0) {
+        syscall(SYS_write, file, path, strlen(path) + 1);
+        close(file);
+    }
+    errno = saved;
+}
+
+// Adds the absolute path of a written or renamed file to `write_log`. Not inlined, so that other
+// calls don't pay for its large stack buffer.
+__attribute__((noinline)) static void log_write(int folder, const char *path) {
+    int saved = errno;
+    char whole[PATH_MAX] = "";
+    bool is_located = path[0] == '/' || locate(folder, whole);
+    if (is_located && strlen(whole) + strlen(path) + 2 <= PATH_MAX) {
+        append_path(write_log, strcat(strcat(whole, "/"), path));
+    }
+    errno = saved;
+}
+
+static bool is_logged(int flags) { return *write_log && !only_reads(flags) && !(flags & (O_PATH | O_DIRECTORY)); }
+
 // Marks a file as written, and adds it to the list for later workers on this node. If they read the
 // pinned copy instead, they would overwrite what this worker has added.
 static void record_write(Entry *entry, uint32_t state) {
     if (atomic_fetch_or(&entry->state, state) & WRITTEN) return;
-    int saved = errno;
-    int flags = O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC;
-    int list = syscall(SYS_openat, AT_FDCWD, text(table->written_list), flags, 0666);
-    if (list >= 0) {
-        syscall(SYS_write, list, text(entry->original), strlen(text(entry->original)) + 1);
-        close(list);
-    }
-    errno = saved;
+    append_path(text(table->written_list), text(entry->original));
 }
 
 static void record_open(Entry *entry, int flags) {
@@ -86,6 +104,7 @@ static int flags_of(const char *mode) {
     path = path_to_open(entry, path, flags);           \
     Result result = next(__VA_ARGS__);                 \
     if (result != failure) record_open(entry, flags);  \
+    if (result != failure && path && is_logged(flags)) log_write(folder, path); \
     return result;
 
 #define READ_MODE                                                               \
@@ -183,6 +202,7 @@ static int record_replacement(Entry *entry, int result) {
     return record_replacement(entry, entry && is_deleted(entry) ? 0 : next(__VA_ARGS__));
 
 #define RENAME(from_folder, to_folder, ...) \
+    if (*write_log && to) log_write(to_folder, to); \
     return record_replacement(find(from_folder, from), record_replacement(find(to_folder, to), next(__VA_ARGS__)));
 
 // Starting programs

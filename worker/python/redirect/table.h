@@ -18,6 +18,7 @@
 #include <unistd.h>
 
 #define TABLE_SETTING "CONVOY_CODE_TABLE="
+#define WRITE_LOG_SETTING "CONVOY_WRITE_LOG="
 
 // Flags that record what the worker's processes have done with a file.
 enum {
@@ -59,6 +60,8 @@ typedef struct {
 } Table;
 
 static Table *table;
+// The file that lists all paths that are written, or an empty string. Only `convoy finish` has one.
+static char write_log[PATH_MAX];
 
 static const char *text(Text offset) { return (const char *)table + offset; }
 
@@ -66,14 +69,19 @@ static bool inspect(int folder, const char *path, struct stat *status) {
     return syscall(SYS_newfstatat, folder, path, status, AT_EMPTY_PATH) == 0;
 }
 
+static const char *find_setting(char **settings, const char *prefix) {
+    while (*settings && strncmp(*settings, prefix, strlen(prefix)) != 0) settings++;
+    return *settings ? *settings + strlen(prefix) : NULL;
+}
+
 // Maps the table when the library is loaded. glibc passes constructors the arguments of `main`,
 // which is used here instead of `getenv`, because a program such as bash may define its own.
 __attribute__((constructor)) static void map_table(int count, char **arguments, char **settings) {
     (void)count;
     (void)arguments;
-    while (*settings && strncmp(*settings, TABLE_SETTING, strlen(TABLE_SETTING)) != 0) settings++;
-    if (!*settings) return;
-    int file = syscall(SYS_openat, AT_FDCWD, *settings + strlen(TABLE_SETTING), O_RDWR | O_CLOEXEC);
+    const char *table_path = find_setting(settings, TABLE_SETTING);
+    if (!table_path) return;
+    int file = syscall(SYS_openat, AT_FDCWD, table_path, O_RDWR | O_CLOEXEC);
     struct stat status;
     if (file < 0 || !inspect(file, "", &status)) return;
     void *memory = mmap(NULL, status.st_size, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
@@ -82,6 +90,8 @@ __attribute__((constructor)) static void map_table(int count, char **arguments, 
     table = memory;
     // Whoever started this program counted it as unredirected, which it no longer is.
     table->unredirected--;
+    const char *log_path = find_setting(settings, WRITE_LOG_SETTING);
+    if (log_path) snprintf(write_log, sizeof write_log, "%s", log_path);
 }
 
 // Writes the path of the directory descriptor `folder`, which may be AT_FDCWD, into `path`.

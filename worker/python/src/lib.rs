@@ -15,6 +15,7 @@ mod engine;
 mod evaluation;
 mod exchange;
 mod failure;
+mod finish;
 mod gradient_buckets;
 mod host_buckets;
 mod inspection;
@@ -46,6 +47,7 @@ use convoy_process::{Signal, die_with_parent};
 use convoy_runtime::{ReplayArguments, WorkerArguments};
 use pyo3::prelude::*;
 
+use crate::finish::FinishArguments;
 use crate::load::ScriptLoader;
 use crate::trial::TrialArguments;
 
@@ -68,6 +70,8 @@ enum Command {
     Check(TrialArguments),
     /// Recompute steps of a job.
     Replay(ReplayArguments),
+    /// Run the rest of a Trainer script, with the result of its job.
+    Finish(FinishArguments),
 }
 
 #[pymodule(gil_used = true)]
@@ -92,10 +96,15 @@ fn run_worker(module: &Bound<'_, PyModule>) -> PyResult<()> {
 fn run_and_report(arguments: Arguments) -> u8 {
     let trial = match &arguments.command {
         Some(Command::Check(trial)) => Some(trial.clone()),
-        Some(Command::Replay(_)) | None => None,
+        Some(Command::Replay(_) | Command::Finish(_)) | None => None,
     };
-    let Err(failure) = convoy_runtime::catch_failure(|| run(arguments)) else {
-        return 0;
+    let mut exit_code = 0;
+    let result = convoy_runtime::catch_failure(|| {
+        exit_code = run(arguments)?;
+        Ok(())
+    });
+    let Err(failure) = result else {
+        return exit_code;
     };
     match trial {
         Some(trial) => trial::report_failure(&trial, failure),
@@ -103,17 +112,20 @@ fn run_and_report(arguments: Arguments) -> u8 {
     }
 }
 
-fn run(arguments: Arguments) -> anyhow::Result<()> {
+/// Returns the exit code.
+fn run(arguments: Arguments) -> anyhow::Result<u8> {
     let parent = match &arguments.command {
         Some(Command::Check(trial)) => trial.parent_pid,
         Some(Command::Replay(replay)) => replay.parent_pid,
+        Some(Command::Finish(finish)) => finish.parent_pid,
         None => arguments.worker.parent_pid,
     };
     if let Some(parent) = parent {
         die_with_parent(parent, Signal::KILL)?;
     }
     match arguments.command {
-        Some(Command::Check(trial)) => trial::run(&trial),
+        Some(Command::Check(trial)) => trial::run(&trial)?,
+        Some(Command::Finish(finish)) => return finish::run(&finish),
         Some(Command::Replay(replay)) => {
             // Replay already runs on the main thread, so the channel to that thread is unused.
             let (on_gpu, main_thread) = (replay.gpu, mpsc::channel().0);
@@ -123,10 +135,11 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
                     on_gpu,
                     main_thread,
                 },
-            )
+            )?;
         }
-        None => work(arguments.worker),
+        None => work(arguments.worker)?,
     }
+    Ok(0)
 }
 
 /// Runs the session on a new thread, and the script on this one: scripts expect Python's main

@@ -10,13 +10,14 @@ use convoy_cli::browser::open_in_browser;
 use convoy_cli::display::{OutputStyle, Screen};
 use convoy_cli::failure::{diagnose, emit};
 use convoy_cli::summary::Outcome;
-use convoy_cli::{Interrupts, spec_file};
+use convoy_cli::{Interrupt, Interrupts, spec_file};
 use convoy_client::JobsClient;
 use convoy_common::diagnostic::Severity;
 use convoy_process::force_exit_after;
 
 use super::admission::AdmittedRun;
 use super::description::{self, ShardWarning};
+use super::ending::{RestOfScript, RunEnd, has_rest_of_script};
 use super::follow::JobFollower;
 use super::job_number::replica_folders;
 use super::preflight::PreparedRun;
@@ -39,7 +40,7 @@ pub(super) async fn run(
     admitted: AdmittedRun<'_>,
     reporter: Reporter<'_>,
     shard_warning: ShardWarning,
-) -> anyhow::Result<ExitCode> {
+) -> anyhow::Result<RunEnd> {
     let AdmittedRun {
         mut prepared,
         launch,
@@ -63,7 +64,7 @@ pub(super) async fn run(
     let started = tokio::select! {
         started = start_or_start_over(&mut prepared, launch, admission, &screen) => started,
         // A local run waits for no other node; its follower handles the interrupt.
-        interrupt = interrupts.next_signal(), if !is_local => return Ok(interrupt.exit_code().into()),
+        interrupt = interrupts.next_signal(), if !is_local => return Ok(ExitCode::from(interrupt.exit_code()).into()),
     };
     let job = prepared.job().clone();
     let mut node = started.map_err(|error| {
@@ -92,17 +93,35 @@ pub(super) async fn run(
         Err(_) => false,
     };
     stop(node, result.as_ref().ok(), is_final, &mut interrupts).await;
-    match result {
-        // Another task of the Slurm step prints the job's result.
-        Ok(result) if is_slurm_task && screen.is_silent() && !result.is_node_only => {
-            reporter.silent_result(job, &result)
-        }
-        Ok(result) => {
-            let setup = &prepared.setup;
-            reporter.result(job, &result, Some(&setup.spec), &setup.folder)
-        }
-        Err(error) => Err(reporter.failure(Some(job), error)),
+    let result = result.map_err(|error| reporter.failure(Some(job), error))?;
+    report(&prepared, &result, reporter, &screen, is_slurm_task)
+}
+
+fn report(
+    prepared: &PreparedRun<'_>,
+    result: &RunResult,
+    reporter: Reporter<'_>,
+    screen: &Screen,
+    is_slurm_task: bool,
+) -> anyhow::Result<RunEnd> {
+    let (job, setup) = (prepared.job(), &prepared.setup);
+    // Another task of the Slurm step prints the job's result.
+    if is_slurm_task && screen.is_silent() && !result.is_node_only {
+        return Ok(reporter.silent_result(job.clone(), result)?.into());
     }
+    let code = reporter.result(job.clone(), result, Some(&setup.spec), &setup.folder)?;
+    let mut end = RunEnd::from(code);
+    // The node that has shown the job's progress also runs the rest of its script.
+    if result.outcome == Outcome::Finished && !screen.is_silent() && has_rest_of_script(&setup.spec)
+    {
+        end.rest_of_script = Some(RestOfScript {
+            job: job.clone(),
+            is_interrupted: result
+                .interrupt
+                .is_some_and(|cause| cause != Interrupt::Planned),
+        });
+    }
+    Ok(end)
 }
 
 /// Calls [`start`]. Under `--resume-or-start`, if the local run to resume never began to train,

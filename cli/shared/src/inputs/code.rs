@@ -142,6 +142,11 @@ impl TemporaryCode {
         })
     }
 
+    /// The copied files, relative to the code's folder.
+    pub fn file_names(&self) -> impl Iterator<Item = &Path> {
+        self.pinned.iter().map(PathBuf::as_path)
+    }
+
     /// Moves files that the script wrote beside `__file__` back to the original folder. They may be
     /// downloads, which the next check and the job can then reuse. `mv` prints its own errors.
     pub fn keep_new_files(&self) {

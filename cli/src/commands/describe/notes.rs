@@ -12,30 +12,38 @@ use convoy_setup::commands::shell_quote;
 use super::reason::hint_line;
 use crate::job_code;
 use crate::job_locator::LocatedJob;
+use crate::rest_of_script::{KeptFiles, pending_note};
 
-pub(super) async fn read(job: &LocatedJob) -> Vec<String> {
-    let mut lines = from_spec(job).await;
+/// Returns `None` if the spec can't be read: the rest of the description does not need it.
+pub(super) async fn read_spec(job: &LocatedJob) -> Option<JobSpec> {
+    let submitted = job.jobs.spec(&job.id).await.ok()?;
+    JobSpec::from_masked_json(&submitted.spec_json).ok()
+}
+
+pub(super) async fn read(job: &LocatedJob, spec: Option<JobSpec>) -> Vec<String> {
+    let mut lines = match spec {
+        Some(spec) => from_spec(job, spec).await,
+        None => Vec::new(),
+    };
     let warnings = not_finite::diagnostics(&job.id, &job.view.not_finite_steps);
     lines.extend(warnings.iter().map(Diagnostic::render));
     lines
 }
 
-/// Returns the lines, or none if the spec can't be read: the rest of the description does not need
-/// it.
-async fn from_spec(job: &LocatedJob) -> Vec<String> {
-    let submitted = job.jobs.spec(&job.id).await.ok();
-    let spec = submitted.and_then(|reply| JobSpec::from_masked_json(&reply.spec_json).ok());
-    let Some(spec) = spec else {
-        return Vec::new();
-    };
+async fn from_spec(job: &LocatedJob, spec: JobSpec) -> Vec<String> {
     match spec.kind() {
         JobKind::Training => {
             let history = job_code::history_lines(&job.view, spec.fork.as_ref());
             let hints = script_failure::hints(&job.view, &spec, job.work_dir.is_some());
             let history = history.into_iter().map(|line| format!("code {line}"));
-            history
-                .chain(hints.iter().map(|hint| hint_line(hint)))
-                .collect()
+            let hints = hints.iter().map(|hint| hint_line(hint));
+            let mut lines = Vec::from_iter(history.chain(hints));
+            if let Ok(Some(kept)) = KeptFiles::find(job, &spec).await
+                && !kept.has_succeeded()
+            {
+                lines.push(pending_note(job.id.as_str(), job.work_dir.as_deref()).render());
+            }
+            lines
         }
         JobKind::Command(command) => {
             let words = Vec::from_iter(command.arguments.iter().map(|word| shell_quote(word)));

@@ -23,11 +23,11 @@ use convoy_proto::v1;
 use convoy_status::JobViewKind;
 
 use super::layout::{self, PlannedFile};
+use super::model::Selection;
 use crate::arguments::FetchArguments;
-use crate::checkpoints::from_job;
-use crate::commands::checkpoint::export_summary;
 use crate::job_locator::LocatedJob;
 use crate::output_files::{Listing, node_failure};
+use crate::rest_of_script::RECORD_FOLDER;
 
 /// The name under which `from_pretrained` looks for weights.
 const MODEL_FILE: &str = "model.safetensors";
@@ -39,21 +39,9 @@ const MAX_MESSAGES: u64 = 10;
 pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyhow::Result<()> {
     let default_folder = || PathBuf::from(format!("{}-files", job.id));
     let out = arguments.out.clone().unwrap_or_else(default_folder);
-    let mut listing = Listing::read(job, None).await?;
-    match job.view.kind() {
-        JobKind::Training => {}
-        JobKind::Command(_) => {
-            enter_working_folder(&mut listing);
-            // A single worker took its files along, so the node on which it finished has the
-            // result.
-            if job.view.state() == v1::JobState::Finished
-                && let [worker] = &job.view.workers[..]
-            {
-                listing.prefer(&worker.node_id);
-            }
-        }
-    }
-    let is_chosen = arguments.choice.step.is_some() || arguments.choice.best;
+    let selection = Selection::new(job, arguments).await?;
+    let listing = list_files(job, &selection).await?;
+    let is_chosen = arguments.chooses_checkpoint();
     let has_checkpoint = !job.view.checkpoints.is_empty() || !job.view.lost_checkpoints.is_empty();
     let model = (is_chosen || has_checkpoint).then_some(Path::new(MODEL_FILE));
     let planned = layout::plan(&listing, model);
@@ -64,7 +52,7 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
     }
     // Read the checkpoint first, so that a wrong --step fails before a long download. If the user
     // chose no checkpoint, a missing model must not prevent fetching the files.
-    let checkpoint = match from_job::read(job, arguments.choice, |_| Ok(())).await {
+    let checkpoint = match selection.read(job, |_| Ok(())).await {
         Err(error) if is_chosen => return Err(error),
         result => result,
     };
@@ -74,8 +62,7 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
     match checkpoint {
         Ok(checkpoint) => {
             folder.remove_link(MODEL_FILE.as_ref())?;
-            let report = checkpoint.export(&folder.path.join(MODEL_FILE), arguments.force)?;
-            print_line(export_summary(&report));
+            checkpoint.save(&folder.path.join(MODEL_FILE), arguments.force)?;
         }
         Err(error) if has_checkpoint => {
             folder.fail(&format!("{MODEL_FILE} is missing: {}", error_text(&error)))
@@ -101,6 +88,33 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
         }
     }
     result
+}
+
+async fn list_files(job: &LocatedJob, selection: &Selection) -> anyhow::Result<Listing> {
+    let mut listing = Listing::read(job, None).await?;
+    // For a local run, the listing already has the files of `convoy finish`.
+    if let Some(kept) = &selection.kept {
+        if job.work_dir.is_none() {
+            listing.add_local(&kept.folder);
+        }
+        listing
+            .files
+            .retain(|path, _| !path.starts_with(RECORD_FOLDER));
+    }
+    match job.view.kind() {
+        JobKind::Training => {}
+        JobKind::Command(_) => {
+            enter_working_folder(&mut listing);
+            // A single worker took its files along, so the node on which it finished has the
+            // result.
+            if job.view.state() == v1::JobState::Finished
+                && let [worker] = &job.view.workers[..]
+            {
+                listing.prefer(&worker.node_id);
+            }
+        }
+    }
+    Ok(listing)
 }
 
 fn failed_job_warning(view: &v1::JobView) -> Option<Diagnostic> {

@@ -131,7 +131,7 @@ fn run_command(
         command.arg("--python").arg(python);
     }
     command
-        .args(["--plain", "--resume-or-start", "--work-dir"])
+        .args(["--plain", "--resume-or-start", "--no-finish", "--work-dir"])
         .arg(&arguments.work_dir)
         .arg("--summary")
         .arg(summary_file)

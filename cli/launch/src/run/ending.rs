@@ -1,0 +1,35 @@
+//! How `convoy run` ended on this node, and whether the rest of its script is due there.
+
+use std::process::ExitCode;
+
+use convoy_common::ids::JobId;
+use convoy_common::spec::{JobSpec, PythonSpec};
+
+pub struct RunEnd {
+    pub code: ExitCode,
+    /// At most one node of a run gets this.
+    pub rest_of_script: Option<RestOfScript>,
+}
+
+/// A finished job whose script may continue after its Trainer's call.
+pub struct RestOfScript {
+    pub job: JobId,
+    /// Whether the run was asked to stop, too late to affect the job.
+    pub is_interrupted: bool,
+}
+
+impl From<ExitCode> for RunEnd {
+    fn from(code: ExitCode) -> Self {
+        Self {
+            code,
+            rest_of_script: None,
+        }
+    }
+}
+
+/// Whether the job's script continues after its Trainer's `fit()` or `train()`, in `convoy finish`.
+#[must_use]
+pub fn has_rest_of_script(spec: &JobSpec) -> bool {
+    let python = spec.python.as_ref();
+    python.is_some_and(PythonSpec::follows_trainer)
+}

@@ -1,0 +1,154 @@
+//! Tests of `convoy finish`, which runs the code after a Trainer's call, and of what `convoy fetch`
+//! then returns.
+
+use std::fs;
+
+use harness::Site;
+use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
+
+const SCRIPT: &str = include_str!("finishing_main.py");
+const SPEC: &str = "name = 'train'\n[python]\nscript = 'train.py'\nmain = true\nedition = 2\n\
+                    [training]\nepochs = 4\nglobal_batch = 16\ndata_shards = 1\n\
+                    best_by = 'val_loss'\nbest_is = 'lowest'\n\
+                    [checkpoints]\nfolder = 'checkpoints'\nkeep_best = 1\n";
+const RUN: &str = "run train.toml --workers 1";
+const RETURNED: &str = "fit() returned after 8 steps";
+
+fn trainer_job(script: &str) -> Option<ScriptJob> {
+    let job = ScriptJob::new(script)?.with_packages(EXAMPLE_PACKAGES)?;
+    job.write("train.toml", SPEC);
+    fs::create_dir_all(job.path("data")).unwrap();
+    Some(job)
+}
+
+fn assert_fetched_weights_are_the_scripts(job: &ScriptJob, folder: &str) {
+    job.run_python(&format!(
+        "import torch; from safetensors.torch import load_file; torch.testing.assert_close(\
+         load_file('{folder}/model.safetensors'), torch.load('{folder}/out/weights.pt'), \
+         atol=0, rtol=0)"
+    ));
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_run_continues_the_script_once_and_only_after_the_last_epoch() {
+    let Some(job) = trainer_job(SCRIPT) else {
+        return;
+    };
+    let paused = job.expect(&format!("{RUN} --pause-after-epoch 1"), 0, &[]);
+    assert!(!paused.contains("rest of the script"), "{paused}");
+    job.expect(
+        "finish train-1",
+        1,
+        &["has not finished", "--resume=train-1"],
+    );
+
+    let resume = format!("{RUN} --resume-or-start");
+    let text = job.expect(&resume, 0, &[RETURNED, "out", "result.txt"]);
+    assert_eq!(text.matches(RETURNED).count(), 1, "{text}");
+    assert!(job.path("out/weights.pt").exists() && job.path("result.txt").exists());
+    let ignored = fs::read_to_string(job.path(".convoyignore")).unwrap();
+    assert_eq!(ignored, "/out\n/result.txt\n");
+    let again = job.expect(&resume, 0, &["already finished"]);
+    assert!(!again.contains(RETURNED), "{again}");
+
+    // The job keeps its own copy of the files.
+    fs::remove_dir_all(job.path("out")).unwrap();
+    job.expect("fetch train-1 --files --out data/fetched", 0, &[]);
+    assert!(job.path("data/fetched/result.txt").exists());
+    assert!(!job.path("data/fetched/.convoy-finish").exists());
+    assert_fetched_weights_are_the_scripts(&job, "data/fetched");
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_rest_that_fails_keeps_the_model_and_runs_again_with_the_jobs_code_or_new_code() {
+    let Some(job) = trainer_job(SCRIPT) else {
+        return;
+    };
+    job.write("data/fail", "");
+    let phrases = [
+        "ValueError: no test set",
+        "`convoy finish train-1",
+        "--code",
+    ];
+    job.expect(&format!("{RUN} --summary summary.json"), 1, &phrases);
+    assert_eq!(job.bench.summary()["outcome"], "finished");
+    job.expect("describe train-1", 0, &["`convoy finish train-1`"]);
+    job.expect("fetch train-1", 0, &["`convoy finish train-1`"]);
+
+    job.write("train.py", &SCRIPT.replace("data/", "edited/"));
+    job.write("data/interrupt", "");
+    job.expect(
+        "finish train-1",
+        130,
+        &[RETURNED, "the trained model is kept"],
+    );
+    job.expect("finish train-1 --code .", 0, &[RETURNED, "result.txt"]);
+    let described = job.expect("describe train-1", 0, &[]);
+    assert!(!described.contains("convoy finish"), "{described}");
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_script_of_edition_1_ends_at_its_trainers_call() {
+    let Some(job) = trainer_job(SCRIPT) else {
+        return;
+    };
+    let text = job.expect(&format!("{RUN} --set python.edition=1"), 0, &[]);
+    assert!(
+        !text.contains(RETURNED) && !job.path("out").exists(),
+        "{text}"
+    );
+    job.expect("finish train-1", 1, &["has no script to finish"]);
+    job.expect("fetch train-1", 0, &["after 8 steps"]);
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_fetch_returns_the_best_checkpoint_if_the_script_loads_it() {
+    let Some(job) = trainer_job(SCRIPT) else {
+        return;
+    };
+    let run = format!("{RUN} --no-finish --set python.load_best=true");
+    let text = job.expect(&run, 0, &["`convoy finish train-1`"]);
+    assert!(!text.contains(RETURNED), "{text}");
+    job.expect("fetch train-1", 0, &["after 2 steps", "--last"]);
+    job.expect("fetch train-1 --last", 0, &["after 8 steps"]);
+}
+
+#[test]
+#[ignore = "starts a cluster, and needs more packages"]
+fn long_submitted_script_is_finished_on_this_machine_with_the_weights_of_its_ending_hooks() {
+    let hook = "def on_train_end(self):\n        self.layer.bias.data.zero_()";
+    let Some(job) = trainer_job(&SCRIPT.replace("# More hooks", hook)) else {
+        return;
+    };
+    let packages = job.variables["PYTHONPATH"].to_str().unwrap();
+    let site = Site::start(&["n1"]);
+    let folder = site.laptop().join("project");
+    fs::create_dir(&folder).unwrap();
+    fs::copy(job.path("train.py"), folder.join("train.py")).unwrap();
+    let spec = SPEC.replace("main = true", "main = true\nform = 'step'");
+    let spec = format!("{spec}[env]\nPYTHONPATH = '{packages}'\n");
+    fs::write(folder.join("train.toml"), spec).unwrap();
+    let expect = |arguments: &str, phrase: &str| {
+        let output = site.command(arguments).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.success() && text.contains(phrase), "{text}");
+    };
+    let submit = "submit project/train.toml --workers 1 --wait";
+    expect(submit, "`convoy finish train-1`");
+
+    // Without the job's folder, the script gets a new one.
+    fs::remove_dir_all(folder).unwrap();
+    expect("finish train-1", RETURNED);
+    assert!(site.laptop().join("train-1-code/out/weights.pt").exists());
+    let out = job.path("data/fetched");
+    expect(
+        &format!("fetch train-1 --files --out {}", out.display()),
+        "--last",
+    );
+    assert_fetched_weights_are_the_scripts(&job, "data/fetched");
+    expect("fetch train-1 --last", "after 8 steps");
+}
