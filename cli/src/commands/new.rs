@@ -9,8 +9,10 @@ mod layout;
 mod network;
 mod packages;
 mod parameters;
+mod project;
 mod recipe;
 mod script;
+mod script_template;
 mod streaming;
 #[cfg(test)]
 mod tests;
@@ -245,7 +247,9 @@ fn next_steps(
              next: convoy run {out} --workers 2"
         );
     };
+    // `convoy run` refuses --python for a job that brings its packages.
     let python = arguments.python.as_ref();
+    let python = python.filter(|_| spec.packages_file().is_none());
     let python = python.map_or_else(String::new, |path| format!(" --python {}", path.display()));
     let min = arguments.workers.and_then(|range| range.min);
     let on_cluster = min.map_or_else(String::new, |min| {

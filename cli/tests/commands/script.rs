@@ -4,6 +4,7 @@
     reason = "helpers of tests; clippy's allowance reaches only test functions"
 )]
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use convoy_checkpoint::{Dtype, SCRIPT_KEY, TensorView, write_weights};
@@ -224,6 +225,125 @@ fn failed_check_is_shown_and_no_spec_is_written() {
         project.expect("new train.py", 1, phrase);
         assert!(!project.dir.path().join("train.toml").exists());
     }
+}
+
+#[test]
+fn new_starts_python_once_and_chooses_the_keys_afresh_for_another_form() {
+    let needing = |keys: &[(&str, &str)]| {
+        let keys = keys.iter();
+        let report = ScriptReport {
+            train_samples: 100,
+            metrics: vec!["loss".to_owned()],
+            needed_keys: keys
+                .map(|&(key, value)| (key.into(), value.into()))
+                .collect(),
+            ..ScriptReport::default()
+        };
+        serde_json::to_string(&report).unwrap()
+    };
+    let project = Project::with_script(&format!(
+        r#"echo $server >> servers.txt
+        case $flags in
+        *python.main*) echo '{}' ;;
+        *python.form*python.clip_norm*) echo '{}' ;;
+        *python.form*) echo '{}' ;;
+        *) echo '{}' ;;
+        esac > "$report""#,
+        needing(&[("python.main", "true"), ("training.seed", "1")]),
+        needing(&[("python.clip_norm", "1.0"), ("training.data_shards", "8")]),
+        needing(&[("python.form", "\"step\""), ("training.patience", "2")]),
+        needing(&[("checkpoints.keep_best", "3")]),
+    ));
+    let text = project.expect("new train.py", 0, "the rest of the script");
+    assert!(!text.contains("clip_norm"), "{text}");
+    let spec = JobSpec::parse(&project.spec_text(), "train.toml").unwrap();
+    assert_eq!(spec.data_shards(), 2);
+    assert_eq!(spec.training.patience, None);
+    assert_eq!(spec.checkpoints.keep_best, Some(3));
+    let servers = fs::read_to_string(project.dir.path().join("servers.txt")).unwrap();
+    assert_eq!(BTreeSet::from_iter(servers.lines()).len(), 1);
+}
+
+#[test]
+fn validation_data_without_a_metric_keeps_no_best_checkpoint() {
+    let project = Project::with_metrics(&[]);
+    project.expect("new train.py", 0, "next:");
+    assert!(!project.spec_text().contains("keep_best"));
+}
+
+#[test]
+fn new_writes_no_spec_with_a_batch_at_which_the_script_cannot_start() {
+    let report = ScriptReport {
+        train_samples: 50_000,
+        ..ScriptReport::default()
+    };
+    let report = serde_json::to_string(&report).unwrap();
+    let project = Project::with_script(&format!(
+        r#"grep -q '"global_batch":4,' "$spec" && echo '{report}' > "$report""#
+    ));
+    project.expect("new train.py", 1, "but not of 4");
+    project.expect("new train.py --set training.global_batch=4", 0, "next:");
+}
+
+#[test]
+fn new_writes_a_refused_spec_with_the_line_that_accepts_it() {
+    let project = Project::with_report(&ScriptReport {
+        train_samples: 100,
+        refusal: Some(Diagnostic::error(Code::CHANGED_TRAINING, "no FSDP")),
+        names_to_accept: vec!["strategy".to_owned()],
+        ..ScriptReport::default()
+    });
+    let text = project.expect("new train.py", 0, "`convoy run` will refuse train.toml");
+    assert!(text.contains("no FSDP"), "{text}");
+    assert!(project.spec_text().contains("# accept = [\"strategy\"]"));
+    project.expect("validate train.toml", 1, "no FSDP");
+}
+
+/// Moves the script into `src`, after these lines of text that the shell skips.
+fn in_subfolder(lines: &str) -> Project {
+    let project = Project::new(100);
+    let folder = project.dir.path();
+    let script = fs::read_to_string(folder.join("train.py")).unwrap();
+    fs::create_dir(folder.join("src")).unwrap();
+    let script = format!(": <<END\n{lines}\nEND\n{script}");
+    fs::write(folder.join("src/train.py"), script).unwrap();
+    project
+}
+
+#[test]
+fn new_finds_the_project_around_a_script_in_a_subfolder() {
+    for (lines, file, arguments, reason) in [
+        ("", ".project-root", "", "has .project-root"),
+        (
+            "from settings import A",
+            "settings.py",
+            "",
+            "imports settings",
+        ),
+        ("open('./a.yaml')", "a.yaml", "", "uses ./a.yaml"),
+        ("", "a.yaml", " -- --config=a.yaml", "uses a.yaml"),
+    ] {
+        let project = in_subfolder(lines);
+        fs::write(project.dir.path().join(file), "").unwrap();
+        project.expect(&format!("new src/train.py{arguments}"), 0, reason);
+        assert!(project.spec_text().contains("project = \".\""));
+        // The script wrote this by a relative path.
+        assert!(project.dir.path().join("checked.json").exists());
+    }
+}
+
+#[test]
+fn folder_without_a_tie_to_the_script_or_with_large_files_is_no_project() {
+    let project = in_subfolder("import photos");
+    project.expect("new src/train.py", 0, "next:");
+    assert!(!project.spec_text().contains("project"));
+
+    let project = in_subfolder("");
+    fs::write(project.dir.path().join("setup.py"), "").unwrap();
+    let large = fs::File::create(project.dir.path().join("large.bin")).unwrap();
+    large.set_len(1 << 30).unwrap();
+    project.expect("new src/train.py", 0, "large.bin");
+    assert!(!project.spec_text().contains("project"));
 }
 
 #[test]

@@ -106,7 +106,7 @@ assert Path('control.txt').read_text() == 'pinned'";
 }
 
 #[test]
-fn script_in_a_subfolder_is_told_to_bring_its_project() {
+fn script_that_is_checked_without_its_project_is_told_to_bring_it() {
     let Some(job) = ScriptJob::new("") else {
         return;
     };
@@ -115,7 +115,7 @@ fn script_in_a_subfolder_is_told_to_bring_its_project() {
         "settings.py is not part of the job",
         "--set python.project=",
     ];
-    job.expect("new tools/job.py", 1, &cure);
+    job.expect("new tools/job.py --set python.project=tools", 1, &cure);
     assert!(job.path("tools/download.txt").is_file());
 }
 
@@ -126,7 +126,7 @@ fn long_script_in_a_subfolder_runs_with_its_project() {
         return;
     };
     write_project(&job);
-    job.expect("new tools/job.py --set python.project=.", 0, &[]);
+    job.expect("new tools/job.py", 0, &["imports settings"]);
     assert!(job.path("tools/download.txt").is_file());
     job.expect("run job.toml --workers 1 --set training.epochs=1", 0, &[]);
 }

@@ -109,14 +109,19 @@ fn long_lightning_script_with_a_trainer_in_main_gets_the_weights_of_that_trainer
 
 #[test]
 #[ignore = "needs more packages"]
-fn long_lightning_module_whose_main_needs_arguments_still_trains_with_its_defaults() {
+fn long_lightning_module_whose_main_needs_arguments_trains_alone_only_on_request() {
     let main = "
 if __name__ == '__main__':
     raise SystemExit('usage: train.py DATA')";
     let script = format!("{}\n{main}\n", include_str!("lightning_hooks.py"));
     let job = ScriptJob::new(&script).and_then(|job| job.with_packages(EXAMPLE_PACKAGES));
     if let Some(job) = job {
-        let phrases = ["usage: train.py DATA", "with default arguments"];
-        job.expect("new train.py --out new.toml", 0, &phrases);
+        let phrases = ["usage: train.py DATA", "--set python.main=false"];
+        job.expect("new train.py --out new.toml", 1, &phrases);
+        job.expect(
+            "new train.py --out new.toml --set python.main=false",
+            0,
+            &[],
+        );
     }
 }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
+use clap::Parser;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Generation, Phase, Position, ShardIndex, StepIndex};
 use convoy_common::metrics::Metric;
@@ -18,7 +19,8 @@ use convoy_step::reduce::ReduceTag;
 
 use crate::engine::ScriptEngine;
 use crate::interface::calls;
-use crate::watchdog::{self, OPENING_DATA};
+use crate::stacks;
+use crate::watchdog::{OPENING_DATA, Watchdog};
 
 #[derive(Clone, clap::Args)]
 pub(crate) struct TrialArguments {
@@ -34,15 +36,37 @@ pub(crate) struct TrialArguments {
     /// Compute on a GPU.
     #[arg(long)]
     gpu: bool,
-    /// Stop early if the script needs a value for this key of the spec. May be repeated.
-    #[arg(long, value_name = "KEY")]
-    choose: Vec<String>,
+    /// Fork for each line of standard input, which has the flags of a round.
+    #[arg(long)]
+    serve: bool,
+    /// With --serve, leave all imports to the forks.
+    #[arg(long, hide = true)]
+    no_preload: bool,
     /// Exit when the process with this pid dies.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
+    #[command(flatten)]
+    round: Round,
+}
+
+/// The flags of one start of the script.
+#[derive(Clone, Parser)]
+struct Round {
+    /// Stop early if the script needs a value for this key of the spec. May be repeated.
+    #[arg(long, value_name = "KEY")]
+    choose: Vec<String>,
+    /// Do only what a worker does before its first step.
+    #[arg(long)]
+    startup_only: bool,
     /// In the fresh process, the file descriptor that holds the first process's state and results.
     #[arg(long, hide = true)]
     earlier_results: Option<i32>,
+}
+
+impl Round {
+    fn needs_keys(&self) -> Result<bool, EngineError> {
+        Ok(!needed_keys(&self.choose)?.is_empty())
+    }
 }
 
 /// Reports the failure that ends the check, and returns the exit code.
@@ -64,25 +88,80 @@ pub(crate) fn report_failure(arguments: &TrialArguments, mut failure: Diagnostic
 }
 
 pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
-    let watched = arguments.clone();
-    watchdog::start(move |hang| report_failure(&watched, hang))
-        .context("cannot start the timeout watchdog for the script check")?;
-    let spec = Arc::new(convoy_runtime::read_spec(&arguments.spec_file)?);
-    let files = activity::during(OPENING_DATA, || Files::default().for_checking(&spec))?;
-    // Use no loader processes, so that changes to the dataset's attributes are visible here.
-    let loaded = ScriptEngine::load(spec, &files, arguments.gpu, 0);
-    let started = loaded.and_then(|mut engine| Ok((engine.numerics_class()?.description, engine)));
-    // Report needed keys before a startup error, since a wrong key may have caused that error.
-    let needed_keys = needed_keys(&arguments.choose)?;
-    if !needed_keys.is_empty() {
-        let report = ScriptReport {
+    let round = match arguments.serve {
+        true => serve(arguments)?,
+        false => arguments.round.clone(),
+    };
+    start_watchdog(arguments)?;
+    let outcome = try_script(arguments, &round);
+    let error = outcome
+        .as_ref()
+        .err()
+        .and_then(|error| error.downcast_ref());
+    if matches!(error, Some(EngineError::Script(_))) {
+        calls::suggest_step_form()?;
+    }
+    // Report needed keys before an error, since a wrong key may have caused that error.
+    let needed_keys = needed_keys(&round.choose)?;
+    let report = match needed_keys.is_empty() {
+        true => outcome?,
+        false => ScriptReport {
             needed_keys,
             ..ScriptReport::default()
-        };
-        return write_report(arguments, &report);
+        },
+    };
+    write_report(arguments, &report)
+}
+
+fn start_watchdog(arguments: &TrialArguments) -> anyhow::Result<Watchdog> {
+    let watched = arguments.clone();
+    Watchdog::start(move |hang| report_failure(&watched, hang))
+        .context("cannot start the timeout watchdog for the script check")
+}
+
+/// Returns only in the processes that the server forks.
+fn serve(arguments: &TrialArguments) -> anyhow::Result<Round> {
+    if !arguments.no_preload {
+        let spec = convoy_runtime::read_spec(&arguments.spec_file)?;
+        stacks::install(&spec)?;
+        let python = spec.python.context("the spec has no [python] section")?;
+        let watchdog = start_watchdog(arguments)?;
+        calls::preload(python.script.as_os_str(), arguments.gpu)?;
+        watchdog.stop();
     }
-    let (environment, engine) = started?;
-    write_report(arguments, &try_steps(engine, arguments, environment)?)
+    let words = ["check".to_owned()].into_iter().chain(calls::serve()?);
+    Ok(Round::try_parse_from(words)?)
+}
+
+/// Returns an empty report as soon as the script needs one of the keys that `round` may choose.
+fn try_script(arguments: &TrialArguments, round: &Round) -> anyhow::Result<ScriptReport> {
+    let spec = Arc::new(convoy_runtime::read_spec(&arguments.spec_file)?);
+    stacks::install(&spec)?;
+    calls::require_torch(arguments.gpu)?;
+    if let Some(python) = &spec.python {
+        // Only a script that was ported to Convoy can use these.
+        let is_ported = spec.data.is_some() || !python.parameters.is_empty();
+        if !is_ported && round.choose.iter().any(|key| key == "python.main") {
+            calls::guess_main(python.script.as_os_str())?;
+        }
+    }
+    if round.needs_keys()? {
+        return Ok(ScriptReport::default());
+    }
+    let files = activity::during(OPENING_DATA, || Files::default().for_checking(&spec))?;
+    if spec.data.is_none() && round.earlier_results.is_none() && !round.startup_only {
+        calls::request_trial_loaders()?;
+    }
+    // The steps use no loader processes, so that changes to the dataset's attributes are visible.
+    let mut engine = ScriptEngine::load(spec, &files, arguments.gpu, 0)?;
+    if round.needs_keys()? {
+        return Ok(ScriptReport::default());
+    }
+    let environment = engine.numerics_class()?.description;
+    if round.startup_only || round.needs_keys()? {
+        return Ok(ScriptReport::default());
+    }
+    try_steps(engine, round, environment)
 }
 
 /// The values that the script needs for keys of the spec, limited to `keys`.
@@ -100,7 +179,7 @@ fn write_report(arguments: &TrialArguments, report: &ScriptReport) -> anyhow::Re
 /// Runs the trial steps. The first process hands over to a fresh one, so this returns only there.
 fn try_steps(
     mut engine: ScriptEngine,
-    arguments: &TrialArguments,
+    round: &Round,
     environment: String,
 ) -> anyhow::Result<ScriptReport> {
     let trial = calls::create_trial(&engine.checks)?;
@@ -109,7 +188,7 @@ fn try_steps(
     let second = StepIndex(timeline.steps_per_epoch.min(timeline.total_steps() - 1));
     // Both processes reach the state before step `second`: the fresh one loads it, and the first
     // one trains up to it and saves it.
-    match arguments.earlier_results {
+    match round.earlier_results {
         Some(file) => engine.state.load_json(&trial.load_state(file)?)?,
         None => {
             train_up_to(&mut engine, second)?;
@@ -118,8 +197,11 @@ fn try_steps(
     }
     let probe = engine.probe(second, ShardIndex(0))?;
     let is_finite = train_one_shard(&mut engine, second)?;
+    if round.needs_keys()? {
+        return Ok(ScriptReport::default());
+    }
     // `start_fresh_process` does not return, so only the fresh process gets past this match.
-    match arguments.earlier_results {
+    match round.earlier_results {
         Some(_) => trial.compare(probe)?,
         None => trial.start_fresh_process(probe)?,
     }
@@ -130,21 +212,14 @@ fn try_steps(
     engine.replica.begin_evaluation(second.next().0)?;
     engine.report(second.next())?;
     let (parameters, notes, warnings) = trial.report()?;
-    let warnings = warnings.iter().map(|json| serde_json::from_str(json));
-    let mut warnings = warnings.collect::<Result<Vec<Diagnostic>, _>>()?;
-    if !is_finite {
-        warnings.push(Diagnostic::warning(
-            Code::NOT_FINITE,
-            "the loss or its gradients were not finite (NaN or infinity) in the trial step; \
-             training skips such steps",
-        ));
-    }
+    let warnings = parse_warnings(&warnings, is_finite)?;
     let batch = engine
         .batches
         .load(engine.plan.request(second, ShardIndex(0)))?;
     let (stated_batch, bytes_per_sample, weight_bytes) =
         trial.batch_advice(&batch.source, second.0, batch.indexes.len())?;
     Ok(ScriptReport {
+        refusal: engine.refusal()?,
         stated_batch,
         bytes_per_sample,
         weight_bytes,
@@ -155,10 +230,25 @@ fn try_steps(
         metrics: engine.metric_names,
         environment,
         needed_keys: BTreeMap::new(),
+        names_to_accept: trial.names_to_accept()?,
         notes,
         warnings,
         failure: None,
     })
+}
+
+/// The script's warnings, and one more unless the trial step `is_finite`.
+fn parse_warnings(json: &[String], is_finite: bool) -> serde_json::Result<Vec<Diagnostic>> {
+    let warnings = json.iter().map(|json| serde_json::from_str(json));
+    let mut warnings = warnings.collect::<Result<Vec<Diagnostic>, _>>()?;
+    if !is_finite {
+        warnings.push(Diagnostic::warning(
+            Code::NOT_FINITE,
+            "the loss or its gradients were not finite (NaN or infinity) in the trial step; \
+             training skips such steps",
+        ));
+    }
+    Ok(warnings)
 }
 
 /// Trains the step before `step`, and finishes the epoch if that step was its last.

@@ -6,7 +6,9 @@
     reason = "std can't exit without running the handlers of libraries"
 )]
 
-use std::thread;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
 
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::stacks::ProcessStack;
@@ -21,28 +23,47 @@ pub(crate) const OPENING_DATA: &str = "opening the data";
 
 const SUBJECT: &str = "the script";
 
-/// Starts a thread that ends this process once one activity has lasted for [`STARTUP_TIMEOUT`].
-/// `report_failure` returns the exit code.
-pub(crate) fn start(
-    report_failure: impl FnOnce(Diagnostic) -> u8 + Send + 'static,
-) -> std::io::Result<()> {
-    let timeout = STARTUP_TIMEOUT.get();
-    let state = move || match activity::current() {
-        activity if activity == OPENING_DATA => WorkState::Untimed,
-        progress => WorkState::Timed { progress, timeout },
-    };
-    let watch = move || {
-        let Some(hang) = wait_for_hang(SUBJECT, state, current_stacks) else {
-            return;
+/// A thread that ends this process once one activity has lasted for [`STARTUP_TIMEOUT`]. Dropping
+/// this leaves it running.
+pub(crate) struct Watchdog {
+    thread: JoinHandle<()>,
+    is_stopped: Arc<AtomicBool>,
+}
+
+impl Watchdog {
+    /// `report_failure` returns the exit code.
+    pub(crate) fn start(
+        report_failure: impl FnOnce(Diagnostic) -> u8 + Send + 'static,
+    ) -> std::io::Result<Self> {
+        let timeout = STARTUP_TIMEOUT.get();
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let has_ended = Arc::clone(&is_stopped);
+        let state = move || match activity::current() {
+            _ if has_ended.load(Ordering::Relaxed) => WorkState::Ended,
+            activity if activity == OPENING_DATA => WorkState::Untimed,
+            progress => WorkState::Timed { progress, timeout },
         };
-        let advice = format!("if the script is just slow, raise {}", STARTUP_TIMEOUT.name);
-        let code = report_failure(hang.diagnose(SUBJECT).hint(advice));
-        // SAFETY: `_exit` has no preconditions. It skips exit handlers, which could wait for the
-        // code that hangs.
-        unsafe { libc::_exit(code.into()) }
-    };
-    let builder = thread::Builder::new().name("watchdog".to_owned());
-    builder.spawn::<_, ()>(watch).map(drop)
+        let watch = move || {
+            let Some(hang) = wait_for_hang(SUBJECT, state, current_stacks) else {
+                return;
+            };
+            let advice = format!("if the script is just slow, raise {}", STARTUP_TIMEOUT.name);
+            let code = report_failure(hang.diagnose(SUBJECT).hint(advice));
+            // SAFETY: `_exit` has no preconditions. It skips exit handlers, which could wait for
+            // the code that hangs.
+            unsafe { libc::_exit(code.into()) }
+        };
+        let builder = thread::Builder::new().name("watchdog".to_owned());
+        let thread = builder.spawn(watch)?;
+        Ok(Self { thread, is_stopped })
+    }
+
+    /// Waits until the thread has ended, so that it holds no lock in a later fork.
+    pub(crate) fn stop(self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+        // A panic has already been reported.
+        let _ = self.thread.join();
+    }
 }
 
 fn current_stacks() -> Vec<ProcessStack> {

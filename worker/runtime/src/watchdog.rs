@@ -46,9 +46,19 @@ impl Hang {
     }
 
     fn summary(&self, subject: &str) -> String {
-        let location = String::from_iter(self.stacks.first().map(|stack| stack.summary(WORKER)));
         let seconds = self.waited.as_secs();
+        let location = self.location();
         format!("{subject} made no progress for {seconds} s: {location}")
+    }
+
+    /// The work may only be slow, as an import or a download is.
+    fn note(&self, subject: &str) -> Diagnostic {
+        let location = self.location();
+        Diagnostic::note(format!("still waiting for {subject}: {location}"))
+    }
+
+    fn location(&self) -> String {
+        String::from_iter(self.stacks.first().map(|stack| stack.summary(WORKER)))
     }
 }
 
@@ -76,7 +86,7 @@ pub fn wait_for_hang<P: PartialEq>(
                     return Some(locate(waited));
                 }
                 if waited == NOTE_DELAY {
-                    let note = Diagnostic::note(locate(waited).summary(subject));
+                    let note = locate(waited).note(subject);
                     // The work goes on even if nobody reads this.
                     let _ = writeln!(std::io::stderr(), "{}", note.render());
                 }

@@ -1,7 +1,10 @@
 //! Writes the `[checkpoints]` table of a new spec. Its interval is chosen so that checkpoints take
 //! about 1% of the job's time.
 
+use convoy_common::limits::MAX_KEPT_CHECKPOINTS;
 use convoy_common::script::ScriptReport;
+
+use super::chosen_keys::{ChosenKeys, KEEP_BEST, LOAD_BEST};
 
 /// Enough for a state of 6 GB, which is more than any built-in network has.
 const MIN_MINUTES: u64 = 10;
@@ -11,18 +14,29 @@ const MAX_MINUTES: u64 = 60;
 const BYTES_PER_MINUTE: u64 = 600_000_000;
 /// AdamW's two f32 moments.
 const OPTIMIZER_BYTES_PER_VALUE: u64 = 8;
-const KEEP_BEST: &str = "keep_best = 1   # keeps the best checkpoint as well as the latest ones\n";
 
 pub(super) fn for_network() -> String {
-    table(MIN_MINUTES) + KEEP_BEST
+    table(MIN_MINUTES) + &keep_best_line(1)
 }
 
-pub(super) fn for_script(report: &ScriptReport) -> String {
+/// Keeps as many of the best checkpoints as the script's Trainer does, and at least one, unless
+/// there is no metric to rank them by.
+pub(super) fn for_script(report: &ScriptReport, chosen: &ChosenKeys) -> String {
     let mut table = table(script_minutes(report));
-    if report.validation_samples > 0 {
-        table += KEEP_BEST;
+    if !report.metrics.is_empty() || chosen.has(LOAD_BEST) {
+        let count = chosen.get(KEEP_BEST).and_then(|count| count.parse().ok());
+        table += &keep_best_line(count.unwrap_or(1).clamp(1, MAX_KEPT_CHECKPOINTS));
     }
     table
+}
+
+fn keep_best_line(count: u32) -> String {
+    let noun = if count == 1 {
+        "checkpoint"
+    } else {
+        "checkpoints"
+    };
+    format!("keep_best = {count}   # keeps the best {noun} as well as the latest ones\n")
 }
 
 fn table(minutes: u64) -> String {
@@ -55,7 +69,7 @@ mod tests {
                 weight_bytes: 4 * values,
                 ..ScriptReport::default()
             };
-            assert_eq!(for_script(&report), table(minutes));
+            assert_eq!(for_script(&report, &ChosenKeys::default()), table(minutes));
         }
     }
 }

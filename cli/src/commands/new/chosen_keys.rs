@@ -4,12 +4,16 @@
 
 use std::collections::BTreeMap;
 
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::printable;
 use convoy_cli::settings::Setting;
+use convoy_common::diagnostic::Diagnostic;
 
 pub(super) const MAIN: &str = "python.main";
 pub(super) const FORM: &str = "python.form";
 pub(super) const CLIP_NORM: &str = "python.clip_norm";
+pub(super) const LOAD_BEST: &str = "python.load_best";
+pub(super) const KEEP_BEST: &str = "checkpoints.keep_best";
 pub(super) const EPOCHS: &str = "training.epochs";
 pub(super) const STEPS: &str = "training.steps";
 pub(super) const BATCH: &str = "training.global_batch";
@@ -22,7 +26,7 @@ const FROM_TRAINER: Option<&str> = Some("from the script's Trainer");
 
 /// Each key that a script can choose, with the comment for its line in the spec. Keys without a
 /// comment are already part of the spec template, so `lines` skips them.
-const KEYS: [(&str, Option<&str>); 17] = [
+const KEYS: [(&str, Option<&str>); 19] = [
     (
         MAIN,
         Some("the script runs as __main__ until its Trainer starts training"),
@@ -44,6 +48,7 @@ const KEYS: [(&str, Option<&str>); 17] = [
         Some("the script's report() runs at each evaluation"),
     ),
     (CLIP_NORM, FROM_TRAINER),
+    (LOAD_BEST, FROM_TRAINER),
     (EPOCHS, FROM_TRAINER),
     (STEPS, FROM_TRAINER),
     (EVALUATION_INTERVAL, FROM_TRAINER),
@@ -55,6 +60,7 @@ const KEYS: [(&str, Option<&str>); 17] = [
     ("training.patience", FROM_TRAINER),
     (BEST_BY, FROM_TRAINER),
     ("training.best_is", FROM_TRAINER),
+    (KEEP_BEST, None),
 ];
 
 /// The TOML values of the keys that the script has asked for.
@@ -70,8 +76,29 @@ impl ChosenKeys {
         self.0.contains_key(key)
     }
 
-    pub(super) fn insert(&mut self, key: String, value: String) {
-        self.0.insert(key, value);
+    pub(super) fn has_only(&self, key: &str) -> bool {
+        self.has(key) && self.0.len() == 1
+    }
+
+    /// Adds the keys that a round of the check has asked for.
+    pub(super) fn add(&mut self, mut needed: BTreeMap<String, String>) {
+        // Each of these decides how the script is run, and so which other keys it needs. The
+        // Trainer is not even built until the script runs as `__main__`.
+        let mut modes = [MAIN, FORM].into_iter();
+        if let Some(mode) = modes.find(|key| needed.contains_key(*key)) {
+            needed.retain(|key, _| key == mode);
+            self.0.retain(|key, _| key == MAIN);
+        }
+        self.0.extend(needed);
+    }
+
+    pub(super) fn print(&self) {
+        for (key, _) in KEYS {
+            if let Some(value) = self.get(key) {
+                let note = format!("Convoy sets {key} = {value}, which the script needs");
+                emit(&Diagnostic::note(printable(&note)));
+            }
+        }
     }
 
     /// Returns the keys that the script may still choose: those set neither by the script nor by
@@ -94,7 +121,11 @@ impl ChosenKeys {
         let line = |(key, comment): &(&str, Option<&str>)| {
             let name = key.strip_prefix(table)?.strip_prefix('.')?;
             let value = self.get(key)?;
-            Some(printable(&format!("{name} = {value}   # {}", (*comment)?)) + "\n")
+            let comment = match *key {
+                FORM if self.has(MAIN) => "the Trainer's own loop runs each step, with its hooks",
+                _ => (*comment)?,
+            };
+            Some(printable(&format!("{name} = {value}   # {comment}")) + "\n")
         };
         KEYS.iter().filter_map(line).collect()
     }

@@ -1,0 +1,243 @@
+//! Renders the spec that `convoy new` writes for a script, and the drafts with which it checks it.
+
+use std::path::Path;
+
+use convoy_cli::formatting::printable;
+use convoy_cli::settings::parse_spec;
+use convoy_cli::{spec_file, starting_weights};
+use convoy_common::script::ScriptReport;
+use convoy_common::spec::{ElasticSpec, ImagesSpec, JobSpec, PythonSpec};
+use serde_json::Value;
+
+use super::chosen_keys::{self, ChosenKeys, DATA_SHARDS};
+use super::data_keys::{DataKeys, to_toml};
+use super::parameters::commented_parameters;
+use super::recipe::EPOCHS;
+use super::{
+    NetworkTemplate, checkpoints, detect_layout, path_in_spec, print_dataset_summary, quote_path,
+};
+use crate::arguments::NewArguments;
+use crate::shards::script_batch;
+use crate::{ranking, script_check};
+
+/// The GPU memory to assume if this machine has no GPU. It is that of a T4, the smallest GPU that
+/// clouds offer.
+const ASSUMED_GPU_BYTES: u64 = 16 << 30;
+
+/// The values from which the spec is rendered, together with the report of the check.
+pub(super) struct Template {
+    name: String,
+    /// The path as a TOML string.
+    script: String,
+    /// `python.project` as a TOML string.
+    pub(super) project: Option<String>,
+    /// The script's command line.
+    arguments: Vec<String>,
+    /// `[model]` and `[data]`; empty if the script loads its own data.
+    data_tables: String,
+    /// A proposed `[packages]`, as comments; may be empty.
+    pub(super) packages_table: String,
+    requested_shards: u32,
+    min_workers: Option<u32>,
+    /// The memory of each worker's GPU, with `--gpus`.
+    gpu_bytes: Option<u64>,
+    /// The lines for `best_by` and `best_is`, which the check fills in.
+    pub(super) ranking: String,
+    pub(super) chosen: ChosenKeys,
+}
+
+impl Template {
+    /// `out` is the spec's file, and `requested_shards` the number of data shards unless the script
+    /// needs another.
+    pub(super) fn new(
+        name: String,
+        arguments: &NewArguments,
+        out: &Path,
+        requested_shards: u32,
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
+            name,
+            script: quote_path(&path_in_spec(&arguments.folder, out)?)?,
+            project: None,
+            arguments: arguments.script_arguments.clone(),
+            data_tables: String::new(),
+            packages_table: String::new(),
+            requested_shards,
+            min_workers: arguments.workers.and_then(|range| range.min),
+            gpu_bytes: arguments
+                .gpus
+                .then(|| script_check::gpu_memory_bytes().unwrap_or(ASSUMED_GPU_BYTES)),
+            ranking: String::new(),
+            chosen: ChosenKeys::default(),
+        })
+    }
+
+    pub(super) fn data_shards(&self) -> u32 {
+        let chosen = self.chosen.get(DATA_SHARDS);
+        let chosen = chosen.and_then(|shards| shards.parse().ok());
+        chosen.unwrap_or(self.requested_shards)
+    }
+
+    /// Detects the layout and task of `data`, and checks that Convoy's readers can open them.
+    pub(super) fn add_data(
+        &mut self,
+        data: &Path,
+        arguments: &NewArguments,
+        out: &Path,
+    ) -> anyhow::Result<spec_file::Workload> {
+        let source = super::streaming::choose_source(data, arguments)?;
+        let (mut dataset, network) = detect_layout(&source, data, None, arguments)?;
+        self.set_data_tables(&dataset.images, &network)?;
+        let draft = self.draft(arguments, out)?;
+        let workload = spec_file::check_data(&draft, true)?;
+        print_dataset_summary(&dataset, &workload);
+        // Opening the data has shown whether it needs a lazy index, so render the tables again.
+        dataset.images.lazy_index = workload.needs_lazy_index;
+        self.set_data_tables(&dataset.images, &network)?;
+        starting_weights::check(&draft, &workload).map(|_| workload)
+    }
+
+    fn set_data_tables(
+        &mut self,
+        images: &ImagesSpec,
+        network: &NetworkTemplate,
+    ) -> anyhow::Result<()> {
+        let DataKeys { lines, tables } = DataKeys::new(images)?;
+        let model = match network.targets.as_str() {
+            "" => String::new(),
+            keys => format!("\n# The images and targets that the script gets.\n[model]{keys}\n"),
+        };
+        self.data_tables = format!(
+            "{model}\n[data]\nformat = \"images\"{lines}{}\n# augment = {{ flip = true }}\n{tables}",
+            network.data
+        );
+        Ok(())
+    }
+
+    /// The spec for the check, with absolute paths. The number of samples is not known yet, so its
+    /// data shards are as small as possible.
+    pub(super) fn draft(&self, arguments: &NewArguments, out: &Path) -> anyhow::Result<JobSpec> {
+        let (text, name) = (self.render(&ScriptReport::default()), out.to_string_lossy());
+        let mut spec = parse_spec(text.as_bytes(), &name, &arguments.settings)?;
+        spec.resolve_paths(std::path::absolute(out)?.parent().unwrap_or(out));
+        Ok(spec)
+    }
+
+    pub(super) fn render(&self, report: &ScriptReport) -> String {
+        let Self {
+            name,
+            script,
+            data_tables,
+            packages_table,
+            ranking,
+            ..
+        } = self;
+        let data_shards = self.data_shards();
+        let parameters = commented_parameters(&report.parameters);
+        let chosen_batch = self.chosen.get(chosen_keys::BATCH);
+        let batch = chosen_batch
+            .map(str::to_owned)
+            .unwrap_or_else(|| script_batch(report, data_shards, self.gpu_bytes).to_string());
+        let is_stated = chosen_batch.is_some() || report.stated_batch.is_some();
+        let batch_source = match (is_stated, self.gpu_bytes) {
+            (true, _) => "; from the script's batch size".to_owned(),
+            (false, Some(bytes)) if report.bytes_per_sample.is_some() => {
+                format!("; for GPUs with {} GiB", bytes.div_ceil(1 << 30))
+            }
+            (false, _) => String::new(),
+        };
+        let elastic = self.elastic_table();
+        let checkpoints = checkpoints::for_script(report, &self.chosen);
+        let python_keys = self.python_keys(report);
+        let (length, precision) = self.default_training_keys();
+        let chosen = self.chosen.lines("training");
+        format!(
+            r#"name = "{name}"
+
+[python]
+script = {script}
+{python_keys}
+[python.parameters]   # override the default arguments of the script's functions
+{parameters}{data_tables}
+[training]
+{length}global_batch = {batch}   # samples per step, across all workers{batch_source}
+data_shards = {data_shards}   # maximum number of workers; each call of the script gets one shard
+{precision}{chosen}{ranking}{elastic}
+{checkpoints}{packages_table}"#
+        )
+    }
+
+    /// The lines for the job's length and its precision, unless the script has chosen these.
+    fn default_training_keys(&self) -> (String, &'static str) {
+        let mut length = String::new();
+        if !self.chosen.has(chosen_keys::EPOCHS) && !self.chosen.has(chosen_keys::STEPS) {
+            length = format!("epochs = {EPOCHS}\n");
+        }
+        let mut precision = "";
+        if !self.chosen.has(chosen_keys::PRECISION) {
+            precision =
+                "precision = \"pytorch\"   # as PyTorch and the script choose; or \"bf16\"\n";
+        }
+        (length, precision)
+    }
+
+    /// Renders the lines of `[python]` that follow the `script` key.
+    fn python_keys(&self, report: &ScriptReport) -> String {
+        let edition = PythonSpec::NEWEST_EDITION;
+        let mut lines = format!("edition = {edition}   # refuses what would change the results\n");
+        if let Some(project) = &self.project {
+            lines += &format!("project = {project}   # the job's code and working directory\n");
+        }
+        if !self.arguments.is_empty() {
+            let list = to_toml(&Value::from(self.arguments.clone()));
+            lines += &format!("arguments = {list}\n");
+        }
+        lines += &self.chosen.lines("python");
+        if report.refusal.is_some() {
+            let names = to_toml(&Value::from(report.names_to_accept.clone()));
+            lines += &printable(&format!("# accept = {names}"));
+            lines += "   # train although Convoy can't run these\n";
+        }
+        if !self.chosen.has(chosen_keys::FORM) && !self.chosen.has(chosen_keys::CLIP_NORM) {
+            lines += "# clip_norm = 1.0\n";
+        }
+        lines
+    }
+
+    /// Renders `[elastic]`, or nothing if its default worker range is suitable.
+    fn elastic_table(&self) -> String {
+        let (min, max) = (self.min_workers.unwrap_or(1), self.data_shards());
+        match min > 1 || max > ElasticSpec::default().max_workers {
+            true => format!("\n[elastic]\nmin_workers = {min}\nmax_workers = {max}\n"),
+            false => String::new(),
+        }
+    }
+}
+
+/// The lines of `[training]` that say how epochs are ranked, apart from those that `--set` writes.
+pub(super) fn ranking_lines(draft: &JobSpec, metrics: &[String], is_best_is_given: bool) -> String {
+    let mut lines = Vec::new();
+    let own_metric = ranking::own_metric(draft, metrics);
+    // `best_by` is a real key if the script's own metric ranks the epochs, else at most a comment.
+    if let Some(first) = metrics.first().filter(|_| draft.training.best_by.is_none()) {
+        let first = to_toml(&Value::from(first.as_str()));
+        let names = metrics.join(", ");
+        let line =
+            format!("best_by = {first}   # the metric that picks the best epoch; one of {names}");
+        if own_metric.is_some() {
+            lines.push(line);
+        } else if metrics.len() > 1 {
+            lines.push(format!("# {line}"));
+        }
+    }
+    if let Some(name) = own_metric.filter(|_| !is_best_is_given) {
+        lines.push(match ranking::guess(name) {
+            Some(guess) => format!(
+                "best_is = {:?}   # guessed from the name {name}",
+                guess.name()
+            ),
+            None => format!("# best_is = \"lowest\"   # or \"highest\": which {name} is best?"),
+        });
+    }
+    lines.iter().map(|line| printable(line) + "\n").collect()
+}
