@@ -88,6 +88,8 @@ class Rank:
         self.averages: list[GradientAverage] = []
         # This rank's copies of the globals that are part of its state.
         self.globals = Rank.world.globals.new_copies() if is_replica else {}
+        # For a Trainer script, this rank's values of the variables that its hooks use, by name.
+        self.variables: dict[str, Any] | None = None
         # One for each Accelerator or Fabric that this rank's `setup()` has created.
         self.library_parts: list[LibraryPart] = []
         # The name of the collective of objects that is running, such as "gather_object".

@@ -36,6 +36,8 @@ from convoy_worker.ranks.observers import AttentionSearch, GlobalWatch, observed
 from convoy_worker.ranks.replica import RankReplica
 from convoy_worker.ranks.snapshot import RANK_PREFIX
 from convoy_worker.ranks.step import Work
+from convoy_worker.ranks.tracking.arrays import SCALARS
+from convoy_worker.ranks.tracking.tracker import TRACKED
 from convoy_worker.script.attributes import (
     Attributes,
     Snapshot,
@@ -43,7 +45,7 @@ from convoy_worker.script.attributes import (
     differences,
     public_items,
 )
-from convoy_worker.state.encoding import JSON_NAME
+from convoy_worker.state.encoding import JSON_NAME, ROOT
 from convoy_worker.state.format import MODEL_PREFIX
 
 # The two ranks that are used to test running several ranks on one worker.
@@ -66,8 +68,11 @@ class RankChecks(Checks):
         self.ranks = replica.ranks
         self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
         # Whether the user wrote `setup()`, so that a hint may tell them to add to its dict. Convoy
-        # supplies it for the shorthand, and for Lightning, whose adapter sets `saved_attributes`.
-        self.has_own_setup = not (replica.shorthand or replica.script.saved_attributes)
+        # supplies it for the shorthand, for a Trainer, and for a LightningModule, whose adapter
+        # sets `saved_attributes`.
+        self.is_trainer = self.ranks.get(0).state.tracker is not None
+        saves_attributes = self.is_trainer or replica.script.saved_attributes is not None
+        self.has_own_setup = not (replica.shorthand or saves_attributes)
         self.function = "step()" if self.has_own_setup else self.terms.loss
         self.model_cures = [self.terms.unsaved_rank_value_cure]
         if self.has_own_setup:
@@ -75,9 +80,12 @@ class RankChecks(Checks):
         # The drifted attributes that proved harmless: a rebuilt rank gave the same results without
         # them.
         self.harmless_drift: set[str] = set()
-        # The saved attributes of a LightningModule may include timestamps, so in that case probes
-        # ignore the plain values in a rank's state.
-        self.may_store_times = replica.script.saved_attributes is not None
+        # The saved attributes of a LightningModule or a callback may include timestamps, so in that
+        # case probes ignore the plain values in a rank's state.
+        self.may_store_times = saves_attributes
+        if self.is_trainer:
+            # The first `setup()` may have added some.
+            self.attributes.skipped_ids.update(map(id, replica.script.ignored_objects))
         # The attributes before any check has run a step. Here `Snapshot` is a description of each
         # value by its path, not the stored state of `ranks.snapshot`.
         self.as_built = self.attribute_snapshot()
@@ -87,6 +95,9 @@ class RankChecks(Checks):
         local = self.ranks.built.get(0)
         if not local:
             return self.attributes.snapshot()
+        if tracker := local.state.tracker:
+            # It saves or refuses all other changes in the rank's own objects.
+            return self.attributes.snapshot() | dict.fromkeys(tracker.unsaved_logs, "changed")
         modules = {
             prefix.removesuffix(".") or "model": module
             for prefix, module in local.state.modules.items()
@@ -128,7 +139,7 @@ class RankChecks(Checks):
         private_digests = {
             name: self.replica.digest([tensor])
             for name, tensor in private.items()
-            if name not in weights and name != JSON_NAME
+            if name not in weights and not may_hold_times(name)
         }
         rest = (tensor for name, tensor in tensors.items() if name not in weights)
         return {**weights, **private_digests, "the rest of the state": self.replica.digest(rest)}
@@ -160,7 +171,8 @@ class RankChecks(Checks):
             for work, trace in zip(works, traces, strict=True):
                 captured = work.local.state.capture()
                 if self.may_store_times:
-                    del captured.private[JSON_NAME]
+                    for name in list(filter(may_hold_times, captured.private)):
+                        del captured.private[name]
                 trace.extend(self.replica.digest(part.values()) for part in captured)
         return traces
 
@@ -349,6 +361,11 @@ class RankChecks(Checks):
         with noting(Note(cause, [self.terms.unsaved_evaluation_cure])):
             rebuilt = self.probe_evaluation(validation, step)
         return stable_differences(trained, rebuilt, lambda: self.probe_evaluation(validation, step))
+
+
+def may_hold_times(name: str) -> bool:
+    """`name` is that of a tensor in a rank's private part."""
+    return name == JSON_NAME or name.startswith(f"{ROOT}.{TRACKED}.tensors.{SCALARS}")
 
 
 def model_attribute_of(path: str) -> str | None:

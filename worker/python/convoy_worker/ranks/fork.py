@@ -7,9 +7,11 @@ from typing import Any
 
 from torch.optim.lr_scheduler import LRScheduler
 
-from convoy_worker.process.errors import Code
+from convoy_worker.process.errors import Code, StateMismatch
 from convoy_worker.process.warning_log import Warn
+from convoy_worker.ranks.groups import GROUPS
 from convoy_worker.ranks.state import RankState
+from convoy_worker.ranks.state_parts import is_scheduler
 from convoy_worker.state.optimization import with_own_settings
 from convoy_worker.state.schedules import follows_metric, is_timm_scheduler
 
@@ -21,6 +23,13 @@ def load_with_own_schedules(
     schedulers is then stepped as many times as the parent's was. `stored` holds the `state_dict` of
     each of the parent's optimizers and schedulers, by its path in the state.
     """
+    replaces_scheduler = state.tracker and any(map(is_scheduler, state.tracker.created))
+    if GROUPS in stored or replaces_scheduler:
+        change = "added parameter groups" if GROUPS in stored else "created a scheduler"
+        raise StateMismatch(
+            f"a fork can't change settings, because the parent job has {change} during training",
+            hint="fork from a checkpoint before that, or keep the parent's settings and length",
+        )
     replayed = {
         path: scheduler
         for path, scheduler in state.schedulers.items()

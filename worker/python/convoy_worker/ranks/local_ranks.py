@@ -23,7 +23,7 @@ from torch.overrides import TorchFunctionMode
 from convoy_worker.distributed import pending_gradients
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.process.errors import ScriptError, noting
+from convoy_worker.process.errors import ScriptError, StateMismatch, noting
 from convoy_worker.process.known_errors import Note
 from convoy_worker.ranks.frozen import NOTHING_UNCHANGED, Checksums, Comparison
 from convoy_worker.ranks.originals import is_mutable
@@ -117,7 +117,9 @@ class LocalRanks:
         frozen = {
             name: weight for name, weight in captured.weights.items() if id(weight) not in trained
         }
-        self.snapshot = Snapshot(Rank.world.size, Rank.world.device, state.order, recipe, frozen)
+        self.snapshot = Snapshot(
+            Rank.world.size, Rank.world.device, state.order, recipe, frozen, not state.tracker
+        )
         no_other_workers = Peers([0], Rank.world.device)
         update = self.snapshot.prepare(
             {0: captured}, is_shadow=False, peers=no_other_workers, downloads=Downloads()
@@ -151,7 +153,13 @@ class LocalRanks:
         private = self.snapshot.private_tensors(0)
         assert private is not None
         local.mark_changed()
-        self.restore(local, private)
+        try:
+            self.restore(local, private)
+        except StateMismatch:
+            if index == 0 or not local.state.tracker:
+                raise
+            # A callback has created some of its objects only on rank 0.
+            return self.get_as_rank_zero(0)
         return local
 
     def restore(self, local: LocalRank, private: dict[str, Tensor]) -> None:
@@ -257,6 +265,8 @@ class LocalRanks:
         self.earlier_modules.update(state.modules.values())
         seeder = Seeder(self.job_seed)
         seeder.find_generators(Attributes({"state": state.root}, self.script.modules()))
+        if state.tracker:
+            seeder.found |= state.tracker.baseline.generators
         unsaved = UnsavedEntries(state, self.script, seeder.found)
         self.built[index] = LocalRank(rank, state, seeder, unsaved)
         return self.built[index]

@@ -61,10 +61,18 @@ class Update(NamedTuple):
 
 class Snapshot:
     def __init__(
-        self, ranks: int, device: torch.device, order: list[str], recipe: Recipe, frozen: Tensors
+        self,
+        ranks: int,
+        device: torch.device,
+        order: list[str],
+        recipe: Recipe,
+        frozen: Tensors,
+        has_fixed_names: bool = True,
     ) -> None:
         """`frozen` are the weights that steps are not expected to change. Call `replace` next."""
         self.device = device
+        # False if steps may add, rename or remove the model's tensors, as pruning does.
+        self.has_fixed_names = has_fixed_names
         # The order of the optimizers' parameters, which a loaded state must match.
         self.order = order
         self.recipe = recipe
@@ -132,14 +140,7 @@ class Snapshot:
 
     def private_tensors(self, rank: int) -> Tensors | None:
         part = self.private[rank]
-        if part is None:
-            return None
-        small = unpack(part.packed)
-        large = {
-            name: self.large[key].view(DTYPES[dtype]).view(shape)
-            for name, (key, dtype, shape) in part.large.items()
-        }
-        return small | large
+        return None if part is None else unpack_private(part, self.large)
 
     def model_tensors(self) -> Tensors:
         """The weights, with the buffers of rank 0."""
@@ -160,6 +161,8 @@ class Snapshot:
             "order": self.order,
             "large": [part.large if part else None for part in self.private],
         }
+        if not self.has_fixed_names:
+            description["weights"] = sorted(self.weights)
         tensors = self.model_tensors() | Encoder(description).tensors
         tensors.update((SHARED_PREFIX + name, tensor) for name, tensor in self.shared.items())
         tensors.update(
@@ -177,11 +180,19 @@ class Snapshot:
                 "the checkpoint was saved with a different number of ranks",
                 hint=f"set training.data_shards = {len(description['large'])}",
             )
-        check_shapes(
-            self.model_tensors(),
-            {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)},
-            "setup()",
-        )
+        if self.has_fixed_names == ("weights" in description):
+            raise StateMismatch(
+                "the checkpoint was saved with a different python.edition or python.main setting",
+                hint="use the original settings",
+            )
+        weight_names = description.get("weights", self.weights)
+        own = self.model_tensors()
+        stored = {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}
+        if not self.has_fixed_names:
+            # A rank checks the others once it has restored the model's structure.
+            own = {name: own[name] for name in self.weights if name in stored}
+            stored = {name: stored[name] for name in own}
+        check_shapes(own, stored, "setup()")
         check_order(self.order, description["order"])
         # Copy the tensors, so that the buffer in which they were received can be freed.
         parts = {
@@ -190,7 +201,7 @@ class Snapshot:
             if large is not None
         }
         large = {key: tensor.clone() for key, tensor in with_prefix(tensors, LARGE_PREFIX).items()}
-        weights = {name: tensors[name] for name in self.weights}
+        weights = {name: tensors[name] for name in weight_names}
         shared = with_prefix(tensors, SHARED_PREFIX)
         return Update(weights, shared, parts, large), description
 
@@ -198,8 +209,27 @@ class Snapshot:
         """Like `commit`, but keeps nothing of the ranks that `update` lacks."""
         self.private = [None] * len(self.private)
         self.metrics = metrics
+        self.frozen.keep_only(self.frozen.tensors.keys() & update.weights.keys())
         self.frozen.load(update.weights)
         self.commit(update._replace(unchanged=self.frozen.tensors))
+
+
+def unpack_private(part: PrivatePart, large_bytes: Tensors) -> Tensors:
+    large = {
+        name: large_bytes[key].view(DTYPES[dtype]).view(shape)
+        for name, (key, dtype, shape) in part.large.items()
+    }
+    return unpack(part.packed) | large
+
+
+def read_rank_zero(tensors: Tensors) -> Captured:
+    """The state of rank 0 in the result of `Snapshot.tensors`. Its weights include the buffers."""
+    check_version(tensors, RANKS_VERSION)
+    description = Decoder(tensors, torch.device("cpu"), {}).value
+    part = PrivatePart(tensors[f"{RANK_PREFIX}0"], description["large"][0])
+    private = unpack_private(part, with_prefix(tensors, LARGE_PREFIX))
+    weights = {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)}
+    return Captured(weights, with_prefix(tensors, SHARED_PREFIX), private)
 
 
 def with_prefix(tensors: Tensors, prefix: str) -> Tensors:

@@ -7,6 +7,7 @@ everything else, such as buffers, and may differ between ranks.
 A *path*, such as `optimizers.0`, names an entry of the dict; see `state_parts`.
 """
 
+import json
 from collections.abc import Container, Iterator
 from typing import Any, NamedTuple
 
@@ -19,12 +20,15 @@ from convoy_worker.distributed.data_parallel import unwrapped
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.ranks.encoding import RankDecoder, RankEncoder
+from convoy_worker.ranks.groups import GROUPS, ParameterGroups, count_lambdas, stored_groups
+from convoy_worker.ranks.libraries.editions import is_first_edition
 from convoy_worker.ranks.libraries.state import LibraryState
 from convoy_worker.ranks.members import Members
 from convoy_worker.ranks.moments import EncodedMoments, SharedEncoder
 from convoy_worker.ranks.state_parts import StateParts, is_scheduler, join
 from convoy_worker.ranks.state_values import StateValues
 from convoy_worker.ranks.structure import StructureCheck
+from convoy_worker.ranks.tracking.tracker import TRACKED, Tracker
 from convoy_worker.state.encoding import Decoder, Encoder
 from convoy_worker.state.flags import Flags
 from convoy_worker.state.format import MODEL_PREFIX, check_dtypes, check_shapes, load_entries
@@ -57,8 +61,11 @@ class RankState:
         """
         self.root = root
         self.rank = rank
+        # A Trainer script has one. It also saves the modules' attributes, and which tensors they
+        # have under which names.
+        self.tracker = next((entry for entry in root.values() if isinstance(entry, Tracker)), None)
         # The dict as `setup()` left it, sorted into objects with a `state_dict` and plain values.
-        self.initial = StateParts(root)
+        self.initial = StateParts(root, searches_modules=not self.tracker)
         objects = self.initial.objects
         modules = {path: value for path, value in objects.items() if isinstance(value, nn.Module)}
         parameters = {path: value for path, value in objects.items() if isinstance(value, Tensor)}
@@ -96,10 +103,18 @@ class RankState:
         # Saves and restores the entries without a `state_dict`, such as counters and tensors.
         self.values = StateValues(self.initial, global_ids)
         self.refuse_views_of_modules()
+        self.initial_members = self.members()
+        self.groups = ParameterGroups(self.optimizers, self.initial_members.parameters)
+        self.lambda_counts = count_lambdas(self.schedulers)
+        if self.tracker:
+            named = {prefix.removesuffix(".") or "model": m for prefix, m in self.modules.items()}
+            saved = self.optimizers | self.schedulers | self.others
+            self.tracker.start(named, saved, self.initial_members.tensors)
         # The paths of objects that can't be stored. A restored rank keeps the ones from its own
         # `setup()`.
         self.constant_paths = set(RankEncoder(self.describe().private).objects)
-        self.structure = StructureCheck(self.optimizers, self.members())
+        fixed_optimizers = self.optimizers if is_first_edition() else {}
+        self.structure = StructureCheck(fixed_optimizers, self.initial_members)
         # The buffers that must stay finite. Others, such as attention masks, contain infinities
         # from the start, and an empty one may get them when a quantizer resizes it.
         self.finite_buffers = {
@@ -178,13 +193,17 @@ class RankState:
         # as saved.
         if any(optimizer.param_groups is saved.param_groups for saved in self.optimizers.values()):
             return False
+        if self.tracker and self.tracker.holds(optimizer):
+            return False
         return any(optimizer.state.get(parameter) for _, parameter in self.named_parameters())
 
     def capture(self, with_shared: bool = True, members: Members | None = None) -> Captured:
         """Returns the state without copying its tensors. Pass `members` if they are at hand."""
         members = members or self.members()
-        self.structure.require_same(members)
+        self.structure.require_same(self.initial_members if self.tracker else members)
         weights, buffers, private = self.describe(members)
+        if self.tracker:
+            private[TRACKED] = self.tracker.describe(members.tensors)
         check_dtypes(weights | buffers)
         shared = {}
         if with_shared:
@@ -211,11 +230,18 @@ class RankState:
             for path, scheduler in self.schedulers.items()
         }
         optimizers = {path: optimizer.state_dict() for path, optimizer in self.optimizers.items()}
-        return optimizers | schedulers
+        changes = self.groups.changes()
+        if changes and not self.tracker and count_lambdas(self.schedulers) != self.lambda_counts:
+            raise ScriptError(
+                "a step adds a function to a scheduler's lr_lambdas, which can't be saved",
+                hint="create all parameter groups in setup(), and toggle requires_grad",
+                code=Code.UNSAVED_STATE,
+            )
+        return optimizers | schedulers | ({GROUPS: json.dumps(changes)} if changes else {})
 
     def describe(self, members: Members | None = None) -> Description:
-        """Collects all but the shared part. This also records the current flags in `self.flags`,
-        and the replaced entries in `self.values`. Pass `members` if they are at hand.
+        """Collects all but the shared part and the tracker's. This also records the current flags
+        in `self.flags`, and the replaced entries in `self.values`. Pass `members` if at hand.
         """
         members = members or self.members()
         entries = members.entries()
@@ -238,7 +264,7 @@ class RankState:
 
     def current_parts(self) -> StateParts:
         """Splits the state again, and fails if its objects or containers have changed."""
-        parts = StateParts(self.root, self.initial.containers)
+        parts = StateParts(self.root, self.initial.containers, not self.tracker)
         before = self.initial.objects
         changed = [
             path
@@ -268,6 +294,12 @@ class RankState:
         unstored_objects = RankEncoder(current.private).objects
         decoder = RankDecoder(state.private, Rank.world.device, unstored_objects)
         private = decoder.value
+        self.groups.restore(stored_groups(state.shared))
+        assignments = []
+        if self.tracker:
+            assignments = self.tracker.restore(private[TRACKED], Rank.world.device)
+            # The modules may have other tensors now.
+            current = self.describe()
         # `capture` puts the persistent buffers beside the encoded private part, not inside it.
         stored_buffers = {
             name: tensor for name, tensor in state.private.items() if name.startswith(MODEL_PREFIX)
@@ -284,12 +316,14 @@ class RankState:
             # The result of `expand` can't be written to, so it counts as a constant.
             if not is_expanded(buffer):
                 buffer.copy_(private["buffers"][name])
+        if self.tracker:
+            self.tracker.assign(assignments)
         for path, flags in self.flags.items():
             flags.load_changes(private["changed_flags"][path])
         pending_gradients.restore(self.named_parameters(), private["gradients"])
-        for average, syncs_buffers in zip(
-            self.rank.averages, private["syncs_buffers"], strict=True
-        ):
+        # A process that only reads the state has no averages.
+        syncs = private["syncs_buffers"] if self.rank.is_replica else []
+        for average, syncs_buffers in zip(self.rank.averages, syncs, strict=self.rank.is_replica):
             average.syncs_buffers = syncs_buffers
         for path, value in self.others.items():
             value.load_state_dict(private["objects"][path])

@@ -45,9 +45,15 @@ class StateParts:
     several ways gets the first path found.
     """
 
-    def __init__(self, root: dict[str, Any], container_paths: Container[str] | None = None) -> None:
+    def __init__(
+        self,
+        root: dict[str, Any],
+        container_paths: Container[str] | None = None,
+        searches_modules: bool = True,
+    ) -> None:
         """`container_paths` lists the containers that existed after `setup()`. If it is given, any
-        container that a step has added since is treated as a plain value.
+        container that a step has added since is treated as a plain value. `searches_modules` is
+        False if the modules' attributes are saved in another way.
         """
         self.container_paths = container_paths
         # Modules, parameters, optimizers, and other objects with a `state_dict`.
@@ -62,7 +68,7 @@ class StateParts:
         self.seen: set[int] = set()
         self.add_container("", root)
         for path, value in list(self.objects.items()):
-            if isinstance(value, nn.Module):
+            if searches_modules and isinstance(value, nn.Module):
                 self.add_optimizers_of(path, unwrapped(value))
 
     def add_container(self, path: str, container: Any) -> None:
@@ -180,6 +186,9 @@ def is_script_class(kind: type) -> bool:
 
 
 def has_attributes(value: Any) -> bool:
+    # An adapter's own object may hold a Trainer, which is not state as a whole.
+    if type(value).__module__.startswith("convoy_worker."):
+        return False
     # `__dictoffset__` is 0 for a type whose instances have no `__dict__`.
     return bool(type(value).__dictoffset__) and not isinstance(value, NO_OBJECTS)
 

@@ -25,6 +25,7 @@ GENERAL_CURES = [
 
 class StructureCheck:
     def __init__(self, optimizers: dict[str, Any], members: Members) -> None:
+        """`optimizers` are those whose groups must stay the same."""
         self.optimizers = optimizers
         self.initial = self.structure_of(members)
 

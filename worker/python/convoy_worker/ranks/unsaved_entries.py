@@ -44,6 +44,7 @@ class UnsavedEntries:
         """`state` is as `setup()` has left it. `seeded` holds the generators that Convoy seeds."""
         self.root = state.root
         self.script = script
+        self.tracker = state.tracker
         self.library_objects = state.libraries.objects()
         self.routes = self.find_routes()
         # The names of the entries that have changed with only a warning.
@@ -76,7 +77,8 @@ class UnsavedEntries:
     def watching(self) -> Iterator[None]:
         """A context around one step. What an evaluation changes is not the step's fault."""
         earlier = list(map(self.fingerprint, self.routes))
-        yield
+        with self.tracker.watching() if self.tracker else contextlib.nullcontext():
+            yield
         for route, before in zip(self.routes, earlier, strict=True):
             after = self.fingerprint(route)
             has_advanced = before.positions != after.positions

@@ -1,0 +1,58 @@
+"""Stores the data of tensors and NumPy arrays. A step may leave thousands of small ones, as in a
+list of its outputs, so those are joined into one vector for each type.
+"""
+
+import math
+import sys
+from typing import Any
+
+import torch
+from torch import Tensor
+
+from convoy_worker.ranks.private_parts import LARGE_BYTES
+from convoy_worker.tensors.packing import Tensors
+
+# Starts the names of the vectors of single numbers, which may be wall-clock times.
+SCALARS = "scalars"
+
+
+class ArrayWriter:
+    def __init__(self) -> None:
+        self.separate: Tensors = {}
+        self.joined: dict[str, list[Tensor]] = {}
+        self.lengths: dict[str, int] = {}
+
+    def add(self, array: Any) -> list[Any]:
+        """Returns what `read_array` needs to find the data."""
+        if not isinstance(array, Tensor):
+            numpy = sys.modules["numpy"]
+            data = numpy.ascontiguousarray(array).reshape(-1).view("uint8")
+            location = self.add(torch.from_numpy(data if data.flags.writeable else data.copy()))
+            return ["numpy", location, array.dtype.str, array.shape]
+        if array.nbytes >= LARGE_BYTES or not array.is_contiguous():
+            name = str(len(self.separate))
+            self.separate[name] = array
+            return ["separate", name]
+        length = array.numel()
+        group = SCALARS if length == 1 else "small"
+        name = f"{group} {array.dtype} {array.device.type}"
+        offset = self.lengths.get(name, 0)
+        self.lengths[name] = offset + length
+        self.joined.setdefault(name, []).append(array)
+        return ["joined", name, offset, array.shape]
+
+    @torch.no_grad()
+    def finish(self) -> Tensors:
+        # On a CPU, autocast rejects a `cat` of the other 16-bit type.
+        with torch.autocast("cpu", enabled=False):
+            flatten = torch._utils._flatten_dense_tensors
+            return self.separate | {name: flatten(parts) for name, parts in self.joined.items()}
+
+
+def read_array(location: list[Any], tensors: Tensors) -> Any:
+    match location:
+        case ["numpy", inner, dtype, shape]:
+            return read_array(inner, tensors).numpy().view(dtype).reshape(shape)
+        case ["joined", name, offset, shape]:
+            return tensors[name][offset : offset + math.prod(shape)].view(shape).clone()
+    return tensors[location[1]]

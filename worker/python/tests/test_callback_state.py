@@ -1,0 +1,319 @@
+"""Whatever callbacks change is restored on a new worker with the same bits, or is refused.
+
+These tests use a small trainer of their own, which starts much faster than a library's.
+"""
+
+import importlib.util
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+from convoy_worker.distributed.rank import Rank, World
+from convoy_worker.frameworks.callback_state import load_rank_zero
+from convoy_worker.process.job_code import Job
+from convoy_worker.tensors.packing import unpack
+from support.groups import Group, ScriptFailed
+from support.projects import assert_contains
+
+STEPS = 5
+# Each callback changes its structure in the step with index 2, and affects later losses.
+CALLBACKS = {}
+CALLBACKS["averages"] = """
+from torch.optim.swa_utils import AveragedModel, get_ema_multi_avg_fn
+class Callback(Hook):
+    def start(self, trainer):
+        self.early = AveragedModel(trainer.model, use_buffers=True)
+        self.in_place = {id(weight): weight.detach().clone() for weight in model.parameters()}
+        self.replaced = {name: weight.detach().clone() for name, weight in model.named_parameters()}
+        self.large = torch.zeros(1 << 15)
+        self.late = None
+    def after(self, trainer):
+        self.early.update_parameters(trainer.model)
+        self.large.data += trainer.loss.detach()
+        for name, weight in model.named_parameters():
+            self.in_place[id(weight)].data.lerp_(weight.data, 0.5)
+            self.replaced[name] = (self.replaced[name] + weight.detach()) / 2
+        if trainer.step == 2:
+            self.late = AveragedModel(trainer.model, multi_avg_fn=get_ema_multi_avg_fn(0.5))
+            self.view = model[0].weight.detach()
+            self.in_place['more'] = torch.ones(2)
+        tensors = [*self.early.parameters(), *self.in_place.values(), *self.replaced.values()]
+        if self.late:
+            self.late.update_parameters(trainer.model)
+            tensors += [*self.late.parameters(), self.view]
+        trainer.factor = 1 + sum(tensor.mean().item() for tensor in [*tensors, self.large]) / 50
+"""
+CALLBACKS["probe"] = """
+class Callback(Hook):
+    def after(self, trainer):
+        if trainer.step == 2:
+            self.probe = nn.Linear(8, 4)
+            self.adam = torch.optim.Adam(self.probe.parameters(), 0.1)
+            self.decay = torch.optim.lr_scheduler.LambdaLR(self.adam, lambda step: 0.5**step)
+        if trainer.step >= 2:
+            loss = nn.functional.cross_entropy(self.probe(trainer.batch[0]), trainer.batch[1])
+            loss.backward()
+            self.adam.step()
+            self.decay.step()
+            trainer.factor = loss.item()
+"""
+CALLBACKS["values"] = """
+import collections, dataclasses, enum, pathlib, random, numpy
+Pair = collections.namedtuple('Pair', 'first second')
+class Phase(enum.Enum):
+    LATE = 1
+@dataclasses.dataclass(slots=True)
+class Meter:
+    total: float = 0.0
+class Callback(Hook):
+    def __init__(self):
+        self.window = collections.deque(maxlen=2)
+        self.counts = numpy.zeros(3)
+        self.outputs = []
+        self.meter = Meter()
+        self.early = random.Random(0)
+        self.temporary = 1
+    def after(self, trainer):
+        self.window.append(numpy.float32(trainer.loss.item()))
+        self.counts[trainer.step % 3] += 1
+        self.outputs.append({'loss': trainer.loss, 'labels': trainer.batch[1]})
+        self.meter.total += self.early.random()
+        total = sum(self.window) + self.counts[0] + self.outputs[0]['loss'].item()
+        if trainer.step == 2:
+            del self.temporary
+            self.lists = collections.defaultdict(list)
+            self.alias = self.lists['first']
+            self.kinds = [Pair(Phase.LATE, pathlib.Path('a')), {1, 'a'}, torch.Size([2]), Meter()]
+            self.kinds += [torch.float16, range(3), collections.deque([1], 1), torch.relu]
+            self.generators = [random.Random(1), numpy.random.default_rng(1)]
+            self.generators.append(numpy.random.RandomState(1))
+            self.torch = torch.Generator().manual_seed(1)
+            self.by_module = {model[1]: numpy.arange(4.0)}
+            self.group = trainer.sgd.param_groups[0]
+        if trainer.step >= 2:
+            assert not hasattr(self, 'temporary') and self.kinds[0].first is Phase.LATE
+            assert self.group is trainer.sgd.param_groups[0]
+            self.alias.append(1)
+            self.by_module[model[1]] *= 0.5
+            total += len(self.lists['first']) + len(self.lists[trainer.step])
+            total += sum(generator.random() for generator in self.generators)
+            total += torch.rand((), generator=self.torch).item()
+        trainer.factor = float(1 + (total + self.meter.total) / 50)
+"""
+CALLBACKS["unfreezing"] = """
+model[0] = nn.Sequential(nn.Linear(8, 4096), nn.Linear(4096, 8)).requires_grad_(False)
+def optimized(model):
+    return model[1:].parameters()
+class Callback(Hook):
+    def before(self, trainer):
+        if trainer.step == 2:
+            model[0].requires_grad_(True)
+            trainer.sgd.add_param_group({'params': model[0].parameters(), 'lr': 0.01})
+            trainer.schedulers[0].base_lrs.append(0.01)
+            trainer.schedulers[0].lr_lambdas.append(lambda step: 1 / step)
+            model[1].track_running_stats = False
+"""
+CALLBACKS["pruning"] = """
+from torch.nn.utils import prune
+model[0] = nn.Sequential(nn.Linear(8, 4096).requires_grad_(False), nn.Linear(4096, 8))
+class Callback(Hook):
+    def before(self, trainer):
+        if trainer.step in (1, 2):
+            for layer in (*model[0], model[3]):
+                prune.l1_unstructured(layer, 'weight', 0.2)
+        if trainer.step == 3:
+            prune.remove(model[3], 'weight')
+"""
+CALLBACKS["settings"] = """
+from torch.optim.swa_utils import SWALR
+class Callback(Hook):
+    def before(self, trainer):
+        if trainer.step == 2:
+            model[2].p = 0.3
+            model[1].momentum = None
+            model[1].running_mean = torch.zeros(8)
+            trainer.schedulers[0] = SWALR(trainer.sgd, 0.01, anneal_epochs=3)
+            self.handle = model[0].register_forward_hook(lambda _, inputs, output: output * 2)
+        if trainer.step == 4:
+            self.handle.remove()
+"""
+CALLBACKS["variables"] = """
+import threading, weakref
+model[0] = nn.utils.weight_norm(model[0])
+model[3] = nn.utils.spectral_norm(model[3])
+model[3].bias.register_hook(lambda gradient: gradient * 0)
+model[3].bias.is_special = True
+initial_bias = model[3].bias.sum().item()
+history = []
+calls = 0
+def build(network):
+    count = 0
+    def counter(default=network):
+        nonlocal count
+        count += 1
+        return count, network, default
+    class Local(Hook):
+        losses = []
+        def __init__(self):
+            self.counter = counter
+            self.weak = [weakref.ref(network), weakref.proxy(network)]
+            self.note = history.append
+            self.lock = threading.Lock()
+            self.file = open('data/log', 'a')
+        def after(self, given):
+            global calls
+            calls += 1
+            self.note(given.loss.item())
+            self.losses.append(given.loss.item())
+            print(calls, file=self.file)
+            count, *models = self.counter()
+            models += [model, network, self.weak[0](), trainer.model]
+            assert all(other is given.model for other in models) and given is trainer
+            assert self.weak[1][0] is given.model[0] and given.data is points
+            assert count == calls == len(history) == len(self.losses) == given.step + 1
+            assert model[3].bias.is_special and model[3].bias.sum().item() == initial_bias
+    return Local
+Callback = build(model)
+"""
+CALLBACKS["own state_dict"] = """
+import itertools
+class Callback(Hook):
+    def __init__(self):
+        self.load_state_dict({'position': 0})
+    def state_dict(self):
+        return {'position': self.position}
+    def load_state_dict(self, state):
+        self.position = state['position']
+        self.factors = itertools.count(self.position + 1)
+    def after(self, trainer):
+        self.position += 1
+        trainer.factor = 1 / next(self.factors)
+"""
+METRICS = """
+import torchmetrics
+class Callback(Hook):
+    def __init__(self):
+        self.metrics = [torchmetrics.MeanMetric(), torchmetrics.CatMetric()]
+    def after(self, trainer):
+        if trainer.step == 2:
+            self.metrics.append(torchmetrics.MaxMetric())
+        for metric in self.metrics:
+            metric.update(trainer.loss.detach())
+        trainer.factor = sum(metric.compute().mean().item() for metric in self.metrics) / 4
+"""
+TIMER = """
+import datetime, time
+class Callback(Hook):
+    def start(self, trainer):
+        self.start_time = time.time()
+        self.durations = []
+    def before(self, trainer):
+        self.step_time = datetime.datetime.now()
+    def after(self, trainer):
+        self.durations.append(datetime.datetime.now() - self.step_time)
+        self.total = torch.tensor(time.time() - self.start_time, dtype=torch.float64)
+"""
+# The code of `before`, by a phrase of its refusal.
+REFUSED = {
+    "list_iterator into Callback.batches": "self.batches = iter([1])",
+    "a step changes Callback.factors": "next(self.factors)",
+    "changes the class of model.0": (
+        "nn.utils.parametrize.register_parametrization(model[0], 'weight', nn.Tanh())"
+    ),
+    "a hook of a parameter": "model[0].bias.register_hook(lambda gradient: gradient)",
+    "a parameter that the model did not have": (
+        "trainer.sgd.param_groups[0]['params'].append(nn.Parameter(torch.ones(1)))"
+    ),
+}
+
+
+def write(project, *code):
+    project.write("hooks.py", *code, "CALLBACKS.append(Callback)")
+    return project.set(python={"form": "step", "edition": 2}, training={"data_shards": 2})
+
+
+def with_before(code):
+    return f"""
+class Callback(Hook):
+    def __init__(self):
+        self.factors = (index for index in range(9))
+    def before(self, trainer):
+        {code}"""
+
+
+def assert_new_workers_change_nothing(project):
+    """Before each step, a kill rolls one worker back, and a new worker replaces the other."""
+    group = Group(project, workers=2).train(1)
+    for _ in range(STEPS - 1):
+        group.step(kill_at=group.reductions - 1)
+        if len(group.workers) == 1:
+            group.add_worker()
+            group.workers.reverse()
+            group.step()
+    assert group.digest() == Group(project).train(group.steps).digest()
+    assert group.warnings() == ""
+
+
+@pytest.mark.parametrize("name", CALLBACKS)
+def test_long_callback_continues_on_new_workers_with_the_same_bits(project, name):
+    assert_new_workers_change_nothing(write(project, CALLBACKS[name]))
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("torchmetrics"), reason="needs torchmetrics")
+def test_long_metrics_of_a_callback_continue_on_new_workers(project, lightning):
+    assert_new_workers_change_nothing(write(project, METRICS))
+
+
+@pytest.mark.parametrize("phrase", REFUSED)
+def test_change_that_cannot_be_saved_is_refused_with_its_place(project, phrase):
+    with pytest.raises(ScriptFailed, match=phrase):
+        Group(write(project, with_before(REFUSED[phrase]))).train(1)
+
+
+def test_long_check_accepts_callbacks_that_keep_times(project):
+    assert (
+        write(project, CALLBACKS["variables"], "CALLBACKS.append(Callback)", TIMER).warnings() == ""
+    )
+
+
+def test_long_check_finds_a_log_that_a_new_rank_would_lack(project):
+    code = "self.file = self.file if trainer.step else open('data/log', 'a')"
+    assert_contains(write(project, with_before(code)).error(), "no attribute 'file'")
+
+
+def test_hook_that_changes_the_dataset_is_refused(project):
+    group = Group(write(project, with_before("trainer.data.scale += 1")))
+    with pytest.raises(ScriptFailed, match="a hook changes Points.scale"):
+        group.train(1)
+
+
+def test_object_that_fails_to_copy_itself_is_named_and_the_script_is_not_blamed(project):
+    code = """
+class Callback(Hook):
+    def __deepcopy__(self, memo):
+        raise RuntimeError('never')"""
+    with pytest.raises(ScriptFailed, match=r"^Convoy can't copy trainer.callbacks\[0\]"):
+        Group(write(project, code))
+
+
+def test_checkpoint_keeps_the_names_of_the_model_and_loads_without_ranks(project):
+    code = (CALLBACKS["probe"], "CALLBACKS.append(Callback)", CALLBACKS["variables"])
+    packed = Group(write(project, *code)).train(4).workers[0].call("save")
+    tensors = unpack(torch.from_numpy(packed))
+    Job.script = Path("train.py").absolute()
+    Job.edition = 2
+    Rank.world = World(1, torch.device("cpu"), True, Job.script, print)
+    Rank.current = Rank(0, [])
+    script = import_script()
+    names = {name.removeprefix("model.") for name in tensors if name.startswith("model.")}
+    assert names == set(script.model.state_dict())
+    load_rank_zero(script.state_of(script.copier().use_originals()["trainer"]), tensors)
+    assert script.calls == len(script.history) == 4
+    assert script.trainer.callbacks[0].decay.last_epoch == 2
+    assert script.model[3].weight_orig.equal(tensors["model.3.weight_orig"])
+
+
+def import_script():
+    sys.path.insert(0, str(Path.cwd()))
+    return importlib.import_module("train")
