@@ -206,11 +206,6 @@ class Replica(Debugging, ABC):
         datasets.size_hint = size_hint
         self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
         self.steps = script.steps = steps
-        if not script.steps_per_pass:  # OLD-PROGRAMS
-            batch = self.training["global_batch"]
-            self.set_pass(
-                self.sample_counts()[0] // batch, [batch // self.data_shards] * self.data_shards
-            )
         roots = self.build_model()
         script.command_line.warn_if_unread(script.warn)
         self.evaluation = Evaluation(script, self.device)
@@ -243,7 +238,7 @@ class Replica(Debugging, ABC):
         """Starts loading these samples, without waiting. Pass the result to `fetch`."""
         return self.submit(Request(is_training, epoch, indexes))
 
-    def request_draws(self, epoch: int, position: int, samples: int = 0) -> tuple[Batch, list[int]]:
+    def request_draws(self, epoch: int, position: int, samples: int) -> tuple[Batch, list[int]]:
         """Requests the sampler's batch at `position` of an epoch. Also returns its indexes."""
         assert self.sampler
         request = self.sampler.request(epoch, position, samples)
