@@ -33,7 +33,7 @@ class Recipe:
     def __init__(self, script: Script) -> None:
         self.script = script
         self.tables = {"python": script.python, "training": script.training}
-        self.accumulates_in_shards = runs_trainer_loop(script)
+        self.accumulates_in_shards = script.runs_trainer_loop
 
     def declare(self, key: str, value: object) -> None:
         """Declares that the Trainer implies `key = value`. `convoy new` writes this into the spec.
@@ -162,11 +162,6 @@ class Recipe:
         self.declare("training.best_by", metric)
         if metric not in STANDARD_METRICS:
             self.declare("training.best_is", "highest" if is_highest_best else "lowest")
-
-
-def runs_trainer_loop(script: Script) -> bool:
-    """Whether each rank runs a copy of the script's real Trainer."""
-    return script.is_main and script.edition > 1 and script.form == "step"
 
 
 def has_batch_norm(model: nn.Module) -> bool:

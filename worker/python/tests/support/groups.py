@@ -113,6 +113,9 @@ class Worker:
     def wants_to_stop(self):
         return self.latest.wants_to_stop
 
+    def logged_values(self):
+        return dict(self.latest.logged[0])
+
     def step_metrics(self):
         metrics = self.replica.step_metrics(next(iter(self.replica.ranks.built)))
         return metrics and dict(metrics)
@@ -224,6 +227,10 @@ class Group:
 
     def wants_to_stop(self):
         return any(worker.call("wants_to_stop") for worker in self.workers)
+
+    def logged_values(self):
+        """What rank 0 has logged in the latest step."""
+        return self.workers[0].call("logged_values")
 
     def step_metrics(self):
         """What the validation in the latest step has measured, or None."""

@@ -1,9 +1,10 @@
 """Runs a script that uses a LightningModule.
 
-Lightning's Trainer never runs. Instead, `Adapter` builds the functions that Convoy expects from a
-script, such as `model()`, `dataset()`, `loss()` and `evaluate()`, out of the module's hooks, and
-warns about hooks and settings that have no effect. `forms.adapt` registers those functions.
-`MainAdapter` extends this class for a script that calls `Trainer.fit()` itself.
+Lightning's Trainer does not run here, unlike in the package `loop`. Instead, `Adapter` builds the
+functions that Convoy expects from a script, such as `model()`, `dataset()`, `loss()` and
+`evaluate()`, out of the module's hooks, and reports hooks and settings that have no effect.
+`forms.adapt` registers those functions. `MainAdapter` extends this class for a script that calls
+`Trainer.fit()` itself.
 
 With `python.ranks`, each data shard (a fixed part of the batch) acts as one `torch.distributed`
 *rank*, with its own copy of the module.
@@ -12,9 +13,7 @@ Convoy calls `evaluate` for each validation batch of this worker. It then merges
 `metrics` across workers, and calls `summarize` on every worker. `validation` has the details.
 """
 
-import fcntl
 import os
-import tempfile
 from functools import cached_property
 from types import SimpleNamespace
 from typing import Any
@@ -25,6 +24,7 @@ from torchmetrics import Metric, MetricCollection
 
 from convoy_worker import patches
 from convoy_worker.frameworks.lightning import hooks, loaders
+from convoy_worker.frameworks.lightning.choice import can_use_step_form, require_step_form
 from convoy_worker.frameworks.lightning.discovery import Builders, Discovery
 from convoy_worker.frameworks.lightning.hooks import as_list, call_step, overrides
 from convoy_worker.frameworks.lightning.loaders import TRAINING_HOOK, VALIDATION_HOOK, Split
@@ -76,10 +76,11 @@ class Adapter:
                 "the spec's [data] replaces any LightningDataModule, train_dataloader() and "
                 "val_dataloader()"
             )
-        script.notes.append(
-            "Convoy does not run Lightning's Trainer or callbacks, and batch_idx is always 0 in "
-            "validation_step"
-        )
+        if not can_use_step_form(script):
+            script.notes.append(
+                "Convoy does not run Lightning's Trainer or callbacks, and batch_idx is always 0 "
+                "in validation_step"
+            )
 
     def find_builders(self) -> Builders:
         return Discovery(self.script).find_builders()
@@ -97,26 +98,15 @@ class Adapter:
     @explaining_missing_logger()
     def set_up(self, owner: Any) -> None:
         """Runs `prepare_data` and `setup` of a module or data module. Warns of unused hooks."""
-        name = type(owner).__name__
-        unsupported = hooks.unsupported_hooks(owner, self.script)
-        self.script.warn_of(f"these hooks of {name} are not run", unsupported)
+        hooks.report_hooks_not_run(self.script, owner)
         self.trainer.max_epochs = self.script.provided["epochs"]
         owner.trainer = self.trainer
-        if not overrides(owner, "prepare_data"):
+        with hooks.prepared_data(self.script, owner):
+            self.before_data_hook()
             owner.setup("fit")
-            return
-        self.script.notes.append(
-            f"{name}.prepare_data runs in every process, one at a time on a node: it must not "
-            "rewrite files that are already prepared"
-        )
-        path = os.path.join(tempfile.gettempdir(), f"convoy-{os.getuid()}-{name}.lock")
-        with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_NOFOLLOW, 0o600), "w") as lock:
-            fcntl.lockf(lock, fcntl.LOCK_EX)
-            # Only the first process finds anything to prepare. Restore the random generators
-            # afterwards, so that it goes on to draw the same numbers as the others.
-            with self.utilities.seed.isolate_rng(include_cuda=False):
-                owner.prepare_data()
-            owner.setup("fit")
+
+    def before_data_hook(self) -> None:
+        """Runs before each hook that may split the data at random."""
 
     @cached_property
     def source(self) -> Any:
@@ -143,19 +133,16 @@ class Adapter:
         self.set_up(module)
         module.configure_model()
         self.check_training_step(module)
-        if overrides(module, "configure_callbacks"):
+        # In later editions, `set_up` has refused that hook.
+        if self.script.edition == 1 and overrides(module, "configure_callbacks"):
             callbacks = as_list(module.configure_callbacks())
             names = [type(callback).__name__ for callback in callbacks]
             self.script.warn_of("these callbacks are not run", names)
         return module
 
     def check_training_step(self, module: Any) -> None:
+        hooks.check_training_step(module)
         name = type(module).__name__
-        if not overrides(module, "training_step"):
-            cure = "define training_step(self, batch, batch_idx), which returns the loss"
-            raise ScriptError(f"{name} has no training_step()", hint=cure)
-        if hooks.takes(module.training_step, "dataloader_iter"):
-            raise ScriptError(f"{name} needs a training_step(batch, batch_idx)")
         # In the "loss" form Convoy updates the weights, and in the "step" form the script does.
         form = "loss" if module.automatic_optimization else "step"
         if form != self.script.form:
@@ -193,7 +180,8 @@ class Adapter:
         """
         if given is None or isinstance(given, hooks.data_module_types()):
             owner = self.source if overrides(self.source, hook) else self.module
-            loader = loaders.call_loader_hook(owner, hook)
+            self.before_data_hook()
+            loader = loaders.call_loader_hook(self.script, owner, hook)
         elif isinstance(given, data.DataLoader):
             loader = given
         else:
@@ -388,6 +376,8 @@ class Adapter:
             module.trainer.callback_metrics = tensors
             # This runs the hook, whose `self.log` calls go to `self.logs.validation_values`.
             changed = end_validation(module, self.records, self.module_metrics)
+            if changed and can_use_step_form(self.script):
+                require_step_form(f"on_validation_epoch_end() changes {changed[0]}")
             self.script.warn_of(
                 "these attributes set in on_validation_epoch_end may be lost before the next epoch",
                 changed,

@@ -1,12 +1,16 @@
 """Connects a LightningModule to the functions that Convoy calls in a script.
 
 Automatic optimization uses the "loss" form, in which Convoy updates the weights. Manual
-optimization uses the "step" form, in which the script does.
+optimization uses the "step" form, in which the script does. In edition 2, that form runs the real
+Trainer of a script that calls `fit()`, and `choice` requires it wherever the other would differ.
 """
 
 from convoy_worker.frameworks.lightning.adapter import Adapter
+from convoy_worker.frameworks.lightning.choice import can_use_step_form, check_loss_form
+from convoy_worker.frameworks.lightning.loop.adapter import LoopAdapter
 from convoy_worker.frameworks.lightning.main import MainAdapter
 from convoy_worker.frameworks.lightning.manual import ManualOptimization
+from convoy_worker.frameworks.lightning.refusals import refuse_unsupported_settings
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.script import Script
 from convoy_worker.script.terms import LIGHTNING
@@ -14,7 +18,15 @@ from convoy_worker.script.terms import LIGHTNING
 
 def adapt(script: Script) -> None:
     """Adds the functions to `script`. Its own optional functions take precedence over hooks."""
-    adapter = MainAdapter(script, script.trainer_call) if script.trainer_call else Adapter(script)
+    call = script.trainer_call
+    if call and script.edition > 1:
+        refuse_unsupported_settings(script, call)
+    if call and can_use_step_form(script):
+        if script.form == "step":
+            LoopAdapter(script, call).install()
+            return
+        check_loss_form(script, call)
+    adapter = MainAdapter(script, call) if call else Adapter(script)
     functions = script.functions
     # Even without a Trainer, the module's hooks may supply the data and the optimizer.
     if "dataset" not in functions:

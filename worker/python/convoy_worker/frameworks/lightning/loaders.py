@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import torch
 from torch.utils import data
 
+from convoy_worker.frameworks.lightning.choice import can_use_step_form, require_step_form
 from convoy_worker.frameworks.lightning.hooks import as_list, overrides
 from convoy_worker.frameworks.recipe import sampler_of
 from convoy_worker.process.errors import Code, ScriptError
@@ -31,12 +32,14 @@ class Split(NamedTuple):
     loader: "data.DataLoader[Any] | None" = None
 
 
-def call_loader_hook(owner: Any, hook: str) -> "data.DataLoader[Any] | None":
+def call_loader_hook(script: Script, owner: Any, hook: str) -> "data.DataLoader[Any] | None":
     """The loader that a module or data module returns from `hook`, if any."""
     loaders = as_list(getattr(owner, hook)()) if overrides(owner, hook) else []
     if not loaders:
         return None
     if len(loaders) > 1 or not isinstance(loaders[0], data.DataLoader):
+        if hook == VALIDATION_HOOK and can_use_step_form(script):
+            require_step_form(f"{hook}() does not return one DataLoader")
         raise ScriptError(
             f"{hook}() must return one DataLoader",
             hint="join several data sets with ConcatDataset or StackDataset",
@@ -50,6 +53,16 @@ def require_batches(loader: "data.DataLoader[Any]", hook: str) -> None:
         raise ScriptError(
             f"{hook}() has batch_size=None, but Convoy forms the batches",
             hint="let the data set return single samples, and set a batch_size",
+            code=Code.UNSUPPORTED_FEATURE,
+        )
+
+
+def require_indexes(dataset: Any) -> None:
+    if isinstance(dataset, data.IterableDataset):
+        raise ScriptError(
+            f"the training dataset is of type {type(dataset).__name__}, but workers load samples "
+            "by index",
+            hint="use a Dataset with __getitem__ and __len__",
             code=Code.UNSUPPORTED_FEATURE,
         )
 
@@ -69,17 +82,36 @@ def read_loader(script: Script, loader: "data.DataLoader[Any]", hook: str) -> Sp
 
 
 def warn_of_worker_init(script: Script, loader: "data.DataLoader[Any]", hook: str) -> None:
-    ignored = ["worker_init_fn"] if loader.worker_init_fn else []
+    ignored = ignored_worker_init(script, loader, hook)
     script.warn_of(f"these DataLoader settings in {hook}() are ignored", ignored)
+
+
+def ignored_worker_init(script: Script, loader: "data.DataLoader[Any]", hook: str) -> list[str]:
+    """Returns what to warn of. Edition 2 refuses the function instead, unless it sets seeds."""
+    function = loader.worker_init_fn
+    if not function:
+        return []
+    if script.edition == 1:
+        return ["worker_init_fn"]
+    code = getattr(getattr(function, "func", function), "__code__", None)
+    if not any("seed" in name for name in (code.co_names if code else ())):
+        script.refuse_unless_accepted(
+            "worker_init_fn",
+            f"the worker_init_fn of {hook}() is not run",
+            "do its work in the dataset's __getitem__, when that first runs in a process",
+        )
+    return []
 
 
 def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hook: str) -> None:
     if hook == TRAINING_HOOK and script.has_sampler:
         warn_of_worker_init(script, loader, hook)
         return
-    ignored = ["worker_init_fn"] if loader.worker_init_fn else []
+    ignored = ignored_worker_init(script, loader, hook)
     sampler = sampler_of(loader)
     if not takes_each_sample_once(sampler, loader.dataset):
+        if hook == VALIDATION_HOOK and can_use_step_form(script):
+            require_step_form(f"{hook}() has a {type(sampler).__name__}")
         cure = "select or repeat samples with Subset"
         if hook == TRAINING_HOOK:
             # This only makes `convoy new` put the key in the spec; the running job is unaffected.

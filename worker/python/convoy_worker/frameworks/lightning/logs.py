@@ -2,9 +2,11 @@
 
 import contextlib
 from collections.abc import Callable, Iterator
+from numbers import Real
 from typing import Any
 
 import torch
+from torch import Tensor
 from torchmetrics import Metric
 
 from convoy_worker.distributed.rank import Rank
@@ -91,6 +93,20 @@ class Logs:
             value = value.detach().clone()
         # Outside `collecting_values`, the rank has no dict, and the value is dropped.
         self.training_values.get(self.current_rank(), {})[name] = value
+
+
+def logged_loss(values: dict[str, Any]) -> Any:
+    """The loss to report if `training_step` returns none: the logged value named "loss", or else
+    the first whose name contains that word. No gradient is computed from it.
+    """
+    losses = {
+        name: value
+        for name, value in values.items()
+        if "loss" in name.lower() and isinstance(value, Tensor | Real)
+    }
+    first_loss = next(iter(losses.values()), None)
+    loss = losses.get("loss", first_loss)
+    return loss.float().mean() if isinstance(loss, Tensor) else loss
 
 
 def as_number(name: str, value: Any) -> float:

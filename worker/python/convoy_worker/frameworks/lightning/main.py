@@ -16,8 +16,9 @@ from typing import Any
 from torch.utils import data
 
 from convoy_worker.frameworks.lightning.adapter import Adapter
+from convoy_worker.frameworks.lightning.choice import can_use_step_form, require_step_form
 from convoy_worker.frameworks.lightning.discovery import Builders
-from convoy_worker.frameworks.lightning.hooks import as_list
+from convoy_worker.frameworks.lightning.hooks import as_list, uncompiled_module
 from convoy_worker.frameworks.lightning.recipe import LightningRecipe, devices_per_node, node_count
 from convoy_worker.frameworks.recipe import Recipe
 from convoy_worker.process.errors import Code, ScriptError
@@ -46,7 +47,14 @@ class MainAdapter(Adapter):
             self.trainer.world_size = self.trainer.num_devices * self.trainer.num_nodes
             self.trainer.on_rank_read = self.check_rank_read
 
+    def before_data_hook(self) -> None:
+        if self.script.edition > 1:
+            # The rest of the script does the same, and so gets the same split.
+            self.call.restore_generators()
+
     def check_rank_read(self, name: str) -> None:
+        if self.trainer.world_size > 1 and can_use_step_form(self.script):
+            require_step_form(f"the script reads {name}")
         if self.trainer.world_size > 1:
             self.script.warn(
                 Code.CHANGED_TRAINING,
@@ -65,13 +73,7 @@ class MainAdapter(Adapter):
                 hint=["remove ckpt_path", "to start from its weights, use load_from_checkpoint()"],
                 code=Code.UNSUPPORTED_FEATURE,
             )
-        module = uncompiled(arguments["model"])
-        if module is not arguments["model"]:
-            self.script.warn(
-                Code.IGNORED_CODE,
-                "torch.compile of the whole LightningModule has no effect",
-                "compile its submodules instead, as in self.net.compile()",
-            )
+        module = uncompiled_module(self.script, arguments["model"])
         # `need` only records a setting, which `convoy new` then writes into the spec.
         if not module.automatic_optimization:
             need("python.form", "step")

@@ -5,7 +5,6 @@ and `step()` runs the training hooks, which update the weights themselves. A *ra
 the job's `torch.distributed` ranks, each with its own copy of the module.
 """
 
-from numbers import Real
 from types import SimpleNamespace
 from typing import Any
 
@@ -16,6 +15,7 @@ from convoy_worker.distributed.gradient_average import GradientAverage
 from convoy_worker.frameworks.lightning.adapter import Adapter
 from convoy_worker.frameworks.lightning.attributes import ModuleAttributes
 from convoy_worker.frameworks.lightning.hooks import call_step, lightning_package
+from convoy_worker.frameworks.lightning.logs import logged_loss
 from convoy_worker.frameworks.lightning.optimizers import parse_manual
 from convoy_worker.frameworks.lightning.validation import LOSS_NAMES
 from convoy_worker.script.attributes import global_ids
@@ -105,20 +105,6 @@ class ManualOptimization:
         state["global_step"] = module.trainer.global_step
         self.adapter.reset_training_metrics()
         return output
-
-
-def logged_loss(values: dict[str, Any]) -> Any:
-    """The loss to report if `training_step` returns none: the logged value named "loss", or else
-    the first whose name contains that word. No gradient is computed from it.
-    """
-    losses = {
-        name: value
-        for name, value in values.items()
-        if "loss" in name.lower() and isinstance(value, Tensor | Real)
-    }
-    first_loss = next(iter(losses.values()), None)
-    loss = losses.get("loss", first_loss)
-    return loss.float().mean() if isinstance(loss, Tensor) else loss
 
 
 def start_epoch(module: Any, ends_previous: bool, progress: Any) -> None:

@@ -8,12 +8,13 @@ end at each evaluation, so with `training.steps` they may have another length.
 """
 
 import math
-import re
 from collections.abc import MutableSequence
 from typing import Any
 
 from torch.utils import data
 
+from convoy_worker.frameworks.lightning import callbacks
+from convoy_worker.frameworks.lightning.choice import can_use_step_form
 from convoy_worker.frameworks.lightning.hooks import lightning_package
 from convoy_worker.frameworks.lightning.validation import metric_name
 from convoy_worker.frameworks.recipe import Recipe, batch_count, class_names
@@ -67,8 +68,15 @@ class LightningRecipe:
         steps_per_pass = self.declare_batch(loader)
         self.declare_length(steps_per_pass)
         self.declare_update()
-        self.declare_callbacks()
         script = self.recipe.script
+        if can_use_step_form(script):
+            # `check_loss_form` has passed, so all other callbacks and arguments are harmless.
+            callbacks.declare_ranking(self.recipe, self.call.trainer)
+            stoppers = callbacks.of_kind(self.call.trainer, "EarlyStopping")
+            patience = max(stoppers[0].patience, 1) if stoppers else None
+            self.recipe.declare_optional("training.patience", patience)
+            return steps_per_pass
+        self.declare_callbacks()
         if self.options.pop("logger", False) is not False:
             script.warn(
                 Code.IGNORED_CODE,
@@ -107,7 +115,7 @@ class LightningRecipe:
         # Each limit is a number of steps. In `epochs`, -1 stands for no limit.
         limits = []
         if has_steps:
-            limits.append(self.options.pop("max_steps"))
+            limits.append(int(self.options.pop("max_steps")))
         epochs = self.call.options.get("max_epochs", -1)
         if epochs == -1 and not limits:
             epochs = DEFAULT_EPOCHS
@@ -167,10 +175,10 @@ class LightningRecipe:
     def declare_callbacks(self) -> None:
         """Declares how to choose the best epoch and when to stop. Warns of other callbacks."""
         kinds = lightning_package(self.module).callbacks
-        callbacks = self.call.trainer.callbacks
+        given = self.call.trainer.callbacks
         monitoring = [
             callback
-            for callback in callbacks
+            for callback in given
             if isinstance(callback, kinds.EarlyStopping | kinds.ModelCheckpoint)
             and callback.monitor
         ]
@@ -222,9 +230,7 @@ class LightningRecipe:
             kinds.ModelSummary,
             kinds.LearningRateMonitor,
         )
-        unused = class_names(
-            [callback for callback in callbacks if not isinstance(callback, replaced)]
-        )
+        unused = class_names([callback for callback in given if not isinstance(callback, replaced)])
         # The script did not write these: LightningCLI adds one, and the Trainer adds a Timer for
         # `max_time`, which has a warning of its own.
         implicit = ["SaveConfigCallback"]
@@ -238,10 +244,8 @@ class LightningRecipe:
         """Guesses from the name, since the metrics that validation logs are not known yet."""
         base = lightning_package(self.module).LightningModule
         has_validation = type(self.module).validation_step is not base.validation_step
-        # "train" must start a word, so that a name such as "constraint" does not match.
-        is_of_training = re.search(r"(?<![a-z])train", name.lower())
-        is_counter = name in ("step", "epoch", "global_step")
-        return has_validation and not is_of_training and not is_counter
+        is_of_training = callbacks.is_training_metric(name)
+        return has_validation and not is_of_training and name not in callbacks.COUNTERS
 
 
 def devices_per_node(call: TrainerCall) -> int:

@@ -17,7 +17,7 @@ from torch import Tensor
 
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning.hooks import lightning_package
-from convoy_worker.frameworks.lightning.unsupported import unsupported_attribute
+from convoy_worker.frameworks.lightning.unsupported import unknown_in_loader, unsupported_attribute
 from convoy_worker.process.errors import Code, ScriptError
 
 STRATEGY_CURE = "remove this use of the strategy, since Convoy distributes the training itself"
@@ -45,11 +45,7 @@ class Trainer(SimpleNamespace):
             return 0
         if name in ("current_epoch", "global_step"):
             # These are missing only in loader processes; see `Adapter.remove_progress`.
-            raise ScriptError(
-                f"{name} is unknown while data is being loaded",
-                hint="to get the epoch, add a set_epoch(epoch) method to the dataset",
-                code=Code.UNSUPPORTED_FEATURE,
-            )
+            raise unknown_in_loader(name)
         raise unsupported_attribute(name, "pass the value to your class's constructor")
 
     def __setattr__(self, name: str, value: Any) -> None:

@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Iterator
+from typing import NoReturn
 
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.tracebacks import find_job_line
@@ -17,6 +18,23 @@ def unsupported_attribute(path: str, cure: str) -> UnsupportedAttribute:
     return UnsupportedAttribute(
         f"self.trainer.{path} is not available here, since Convoy runs no Trainer", hint=cure
     )
+
+
+def unknown_in_loader(name: str) -> ScriptError:
+    return ScriptError(
+        f"{name} is unknown while data is being loaded",
+        hint="to get the epoch, add a set_epoch(epoch) method to the dataset",
+        code=Code.UNSUPPORTED_FEATURE,
+    )
+
+
+class LoopInLoader:
+    """Replaces a real Trainer's loop in a loader process."""
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        raise unknown_in_loader("the Trainer's epoch or step")
 
 
 @contextlib.contextmanager

@@ -1,0 +1,73 @@
+"""Sorts a Trainer's callbacks into those that run in steps, and those whose job Convoy does."""
+
+import re
+from typing import Any
+
+from convoy_worker.frameworks.lightning.validation import metric_name
+from convoy_worker.frameworks.recipe import Recipe
+from convoy_worker.process.errors import Code
+from convoy_worker.process.needed_keys import need
+
+# These only display or record something, or depend on the clock. They are named as strings, since
+# some versions of Lightning lack some of them.
+DISPLAYS = (
+    "ProgressBar",
+    "ModelSummary",
+    "DeviceStatsMonitor",
+    "ThroughputMonitor",
+    "SaveConfigCallback",
+    "Timer",
+)
+# These train on their own before the first step.
+FINDERS = ("BatchSizeFinder", "LearningRateFinder")
+COUNTERS = ("step", "epoch", "global_step")
+# Must match the limit of `checkpoints.keep_best` in `common/src/limits.rs`.
+MAX_BEST_CHECKPOINTS = 16
+
+
+def is_kind(callback: Any, *names: str) -> bool:
+    """Whether the callback derives from one of these classes of Lightning."""
+    return any(
+        kind.__name__ in names and "lightning" in kind.__module__ for kind in type(callback).__mro__
+    )
+
+
+def of_kind(trainer: Any, *names: str) -> list[Any]:
+    return [callback for callback in trainer.callbacks if is_kind(callback, *names)]
+
+
+def runs_in_steps(callback: Any) -> bool:
+    return not is_kind(callback, "Checkpoint", *DISPLAYS, *FINDERS)
+
+
+def monitoring_checkpoints(trainer: Any) -> list[Any]:
+    checkpoints = of_kind(trainer, "ModelCheckpoint")
+    return [callback for callback in checkpoints if callback.monitor not in (None, *COUNTERS)]
+
+
+def ranking_callback(trainer: Any) -> Any:
+    """The callback whose metric selects the best epoch, or None."""
+    candidates = monitoring_checkpoints(trainer) + of_kind(trainer, "EarlyStopping")
+    return candidates[0] if candidates else None
+
+
+def declare_ranking(recipe: Recipe, trainer: Any) -> None:
+    ranking = ranking_callback(trainer)
+    if ranking is None:
+        return
+    recipe.declare_ranking(metric_name(ranking.monitor), ranking.mode == "max")
+    count = getattr(ranking, "save_top_k", 1)
+    if count == -1 or count > 1:
+        kept = MAX_BEST_CHECKPOINTS if count == -1 else min(count, MAX_BEST_CHECKPOINTS)
+        need("checkpoints.keep_best", kept)
+    monitors = [callback.monitor for callback in monitoring_checkpoints(trainer)]
+    recipe.script.warn_of(
+        f"the job keeps its best checkpoints by {ranking.monitor}, and none by these metrics",
+        [monitor for monitor in monitors if monitor != ranking.monitor],
+        code=Code.IGNORED_CODE,
+    )
+
+
+def is_training_metric(name: str) -> bool:
+    """Guesses from the name. "train" must start a word, so that "constraint" does not match."""
+    return bool(re.search(r"(?<![a-z])train", name.lower()))

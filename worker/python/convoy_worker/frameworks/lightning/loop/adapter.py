@@ -1,0 +1,132 @@
+"""Presents a script's real Trainer to Convoy as a script in the "step" form.
+
+The script's Trainer becomes a `Template`, from which a `Schedule` derives the spec's settings.
+`setup()` gives each rank a copy of it with its own module and callbacks, and `step()` lets that
+copy's `TrainerLoop` take one step. Validation runs inside the step, so whatever it changes is saved
+or rolled back with that step.
+"""
+
+import os
+from typing import Any
+
+import torch
+from torch.utils import data
+
+from convoy_worker.distributed.rank import Rank
+from convoy_worker.frameworks.batches import batches_per_pass, collate_in_batches
+from convoy_worker.frameworks.copying import TrainerCopier
+from convoy_worker.frameworks.lightning import loaders
+from convoy_worker.frameworks.lightning.callbacks import ranking_callback
+from convoy_worker.frameworks.lightning.loop.loaders import FirstDraws, TrainingLoader
+from convoy_worker.frameworks.lightning.loop.schedule import Schedule
+from convoy_worker.frameworks.lightning.loop.state import trainer_state
+from convoy_worker.frameworks.lightning.loop.template import Template
+from convoy_worker.frameworks.lightning.loop.trainer_loop import TrainerLoop
+from convoy_worker.frameworks.lightning.unsupported import LoopInLoader
+from convoy_worker.frameworks.recipe import sampler_of
+from convoy_worker.ranks.libraries.fabric import keep_default_dtype_per_rank
+from convoy_worker.script.script import Script
+from convoy_worker.script.takeover import TrainerCall
+from convoy_worker.training.progress import Progress
+
+# Maps `training.precision` to the Trainer's.
+MIXED_PRECISIONS = {"bf16": "bf16-mixed", "f16": "16-mixed"}
+
+
+class LoopAdapter:
+    def __init__(self, script: Script, call: TrainerCall) -> None:
+        self.script = script
+        self.template = template = Template(script, call)
+        loaders.require_indexes(template.training_loader.dataset)
+        script.loader_batch_size = template.training_loader.batch_size
+        self.split = loaders.read_loader(script, template.training_loader, loaders.TRAINING_HOOK)
+        self.schedule = Schedule(template)
+        self.schedule.declare()
+        # The number of draws to take from the sampler in each pass, if not all.
+        self.draws = self.schedule.draws_per_pass()
+        self.shorten_passes()
+        trainer = template.trainer
+        # The job has applied these settings, or has refused them.
+        vars(trainer).update(
+            limit_train_batches=1.0, overfit_batches=0, reload_dataloaders_every_n_epochs=0
+        )
+        if not hasattr(trainer, "val_check_interval"):
+            vars(trainer).update(val_check_interval=1.0, _val_check_time_interval=None)
+        self.copier = TrainerCopier(
+            script,
+            {"trainer": trainer, "model": template.module, "datamodule": trainer.datamodule},
+            shared=[*trainer.loggers, *template.validation_loaders],
+        )
+        keep_default_dtype_per_rank()
+        os.register_at_fork(after_in_child=self.remove_progress)
+
+    def install(self) -> None:
+        script = self.script
+        collate = collate_in_batches(script, self.split.collate, self.schedule.batches_per_step)
+        script.functions.update(
+            setup=self.setup, step=self.step, dataset=lambda: self.split.dataset, collate=collate
+        )
+        if script.has_sampler:
+            script.functions["sampler"] = self.sampler
+        script.select_evaluated = lambda state: state["model"]
+        script.step_metrics = lambda state: state["loop"].metrics
+        script.sample_metrics = lambda state: state["driver"].validation.sample_metrics()
+        script.step_validation_samples = self.schedule.validation_samples()
+        if not script.step_validation_samples and ranking_callback(self.template.trainer):
+            # A metric of the training selects the best epoch.
+            script.step_validation_samples = len(self.split.dataset)
+        script.wants_to_stop = lambda state: state["driver"].wants_to_stop
+
+    def remove_progress(self) -> None:
+        """Runs in loader processes, where the template's counters would never advance."""
+        self.template.trainer.fit_loop = LoopInLoader()
+
+    def shorten_passes(self) -> None:
+        if self.draws is None:
+            return
+        sampler = sampler_of(self.template.training_loader)
+        if type(sampler) is data.SequentialSampler or self.template.trainer.overfit_batches:
+            # Every epoch has the same samples.
+            subset = data.Subset(self.split.dataset, range(self.draws))
+            self.split = loaders.Split(subset, self.split.collate)
+            self.draws = None
+        else:
+            self.schedule.recipe.declare("python.sampler", True)
+
+    def sampler(self, dataset: Any) -> Any:
+        sampler = loaders.training_sampler(self.split, dataset)
+        if self.draws is None:
+            return sampler
+        return FirstDraws(sampler, self.draws)
+
+    def setup(self) -> dict[str, Any]:
+        copies = self.copier.copy()
+        trainer = copies["trainer"]
+        self.template.attach_strategy(trainer, self.precision_plugin(trainer))
+        self.schedule.follow_spec(trainer)
+        length = batches_per_pass(self.script, self.schedule.batches_per_step)
+        if self.schedule.first_step:
+            # The data's short step is then not the one that ends the Trainer's epoch.
+            length = self.script.steps_per_pass * self.schedule.batches_per_step
+        loader = TrainingLoader(self.template.training_loader, length)
+        trainer.fit_loop._data_source.instance = loader
+        driver = TrainerLoop(trainer, self.schedule, length)
+        driver.start()
+        return trainer_state(trainer, self.copier) | {"driver": driver}
+
+    def precision_plugin(self, trainer: Any) -> Any:
+        """The Trainer's own, unless the spec asks for another precision."""
+        precision = MIXED_PRECISIONS.get(self.script.training["precision"])
+        if precision == MIXED_PRECISIONS.get(self.schedule.implied_precision() or ""):
+            return trainer.precision_plugin
+        plugins = self.template.package.plugins
+        # Lightning 2.1.0 has only the older names.
+        if precision is None:
+            return (getattr(plugins, "Precision", None) or plugins.PrecisionPlugin)()
+        mixed = getattr(plugins, "MixedPrecision", None) or plugins.MixedPrecisionPlugin
+        device = Rank.world.device.type
+        scaler = torch.amp.GradScaler(device) if precision == "16-mixed" else None
+        return mixed(precision, device, scaler)
+
+    def step(self, state: dict[str, Any], batches: list[Any], progress: Progress) -> Any:
+        return state["driver"].step(state["loop"], batches, progress)

@@ -1,0 +1,135 @@
+"""Runs the Trainer's validation loop on a rank, and reads the metrics that it leaves."""
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+import torch.distributed as dist
+from torch import Tensor
+
+from convoy_worker.distributed.rank import Rank
+from convoy_worker.frameworks.lightning.loop.state import find_metrics, forget_validation
+from convoy_worker.frameworks.lightning.loop.strategy import seeing_no_other_ranks
+from convoy_worker.frameworks.lightning.loop.template import replacing
+from convoy_worker.frameworks.lightning.validation import REDUCTIONS, metric_name
+from convoy_worker.script.script import Script
+
+# The batches of each loader in a validation that only shows which metrics there are.
+SAMPLED_BATCHES = 2
+
+
+class Validation:
+    def __init__(self, script: Script, trainer: Any, monitor: str | None) -> None:
+        """`monitor` is the metric that selects the best epoch. Training may log it too."""
+        self.script = script
+        self.trainer = trainer
+        self.loop = trainer.fit_loop.epoch_loop.val_loop
+        self.monitor = monitor
+        # The names that the current step's validation has logged; None if it has had none.
+        self.names: list[str] | None = None
+        # The torchmetrics objects that this validation has updated.
+        self.updated: list[Any] = []
+        self.has_batches = False
+
+    def before_batch(self) -> None:
+        if self.trainer.sanity_checking:
+            return
+        self.script.note_validation_batch()
+        if not self.has_batches:
+            # As in DDP, this follows the hooks that may swap in an average of the weights.
+            self.trainer.strategy.share_buffers()
+        self.has_batches = True
+
+    @contextlib.contextmanager
+    def watching(self, is_short: bool) -> Iterator[None]:
+        """Surrounds code that may run the validation loop."""
+        self.has_batches = False
+        counts = [(metric, metric._update_count) for _, metric in find_metrics(self.trainer)]
+        with contextlib.ExitStack() as stack:
+            if not self.trainer.strategy.is_distributed:
+                stack.enter_context(seeing_no_other_ranks())
+            if is_short:
+                stack.enter_context(self.without_processes())
+                batches = [min(count, SAMPLED_BATCHES) for count in self.loop._max_batches]
+                stack.enter_context(replacing(self.loop, "_max_batches", batches))
+            yield
+        if self.has_batches:
+            results = self.loop._results
+            logged = [result for result in results.values() if result.meta.on_epoch]
+            self.names = [results._forked_name(result, False)[0] for result in logged]
+            self.updated = [metric for metric, count in counts if metric._update_count != count]
+        forget_validation(self.trainer)
+
+    @contextlib.contextmanager
+    def without_processes(self) -> Iterator[None]:
+        """Starting a loader's processes takes longer than reading a few batches."""
+        combined = self.loop._combined_loader
+        with contextlib.ExitStack() as stack:
+            for loader in [] if combined is None else combined.flattened:
+                if getattr(loader, "num_workers", 0):
+                    stack.enter_context(replacing(loader, "num_workers", 0))
+                    stack.enter_context(replacing(loader, "timeout", 0))
+            yield
+
+    @contextlib.contextmanager
+    def keeping_results_whole(self) -> Iterator[None]:
+        """If every rank has seen all samples, a later `compute` must not add up their counts."""
+        with contextlib.ExitStack() as stack:
+            for metric in [] if self.trainer.strategy.is_distributed else self.updated:
+                stack.enter_context(replacing(metric, "distributed_available_fn", lambda: False))
+            yield
+
+    def take_metrics(self, ends_epoch: bool) -> dict[str, float] | None:
+        """The step's metrics, or None if it has none."""
+        names, self.names = self.names, None
+        self.updated = []
+        if names is None and (self.trainer.enable_validation or not ends_epoch):
+            return None
+        values = self.trainer._logger_connector._callback_metrics
+        metrics = {}
+        for name in [*sorted(names or []), self.monitor]:
+            value = values.get(name)
+            if isinstance(value, Tensor) and value.numel() == 1:
+                metrics[metric_name(name)] = float(value)
+        return metrics
+
+    def sample_metrics(self) -> dict[str, float]:
+        """Validates a few batches before training. The Trainer would not, so hooks may fail."""
+        if self.trainer.enable_validation:
+            self.trainer.validating = True
+            with contextlib.suppress(Exception), self.watching(is_short=True):
+                self.loop.run()
+            self.trainer.training = True
+        placeholder = {metric_name(self.monitor): 0.0} if self.monitor else {}
+        return placeholder | (self.take_metrics(ends_epoch=True) or {})
+
+
+def merge_training_results(trainer: Any) -> None:
+    """Makes what the ranks of a script for one device have logged in this epoch the values of whole
+    batches. Callbacks and schedulers then take the same decisions on all ranks.
+    """
+    results = trainer.fit_loop.epoch_loop._results
+    latest = trainer._logger_connector._callback_metrics
+    own: dict[tuple[str, str], float] = {}
+    reductions = {}
+    for key, result in results.items():
+        if result.is_tensor and result.meta.on_epoch and not result.has_reset:
+            own["total", key] = float(result.value)
+            reductions[key] = REDUCTIONS.get(result.meta.reduce_fx.__name__, sum)
+            own["samples", key] = float(vars(result).get("cumulated_batch_size", 0))
+    for name, value in latest.items():
+        if isinstance(value, Tensor) and value.ndim == 0 and value.is_floating_point():
+            own["latest", name] = float(value)
+    by_rank: list[Any] = [None] * Rank.world.size
+    dist.all_gather_object(by_rank, own)
+    for kind, key in own:
+        values = [numbers[kind, key] for numbers in by_rank if (kind, key) in numbers]
+        if kind == "latest":
+            latest[key] = latest[key].new_tensor(sum(values) / len(values))
+            continue
+        result = results[key]
+        result._computed = None
+        if kind == "total":
+            result.value = result.value.new_tensor(reductions[key](values))
+        elif result.meta.is_mean_reduction:
+            result.cumulated_batch_size = result.cumulated_batch_size.new_tensor(sum(values))

@@ -1,0 +1,108 @@
+"""Which form and settings a Lightning script of edition 2 gets, and what it must accept by name."""
+
+import json
+
+import pytest
+from convoy_worker import interface
+from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.needed_keys import needed_keys
+from support.projects import assert_contains
+
+pytestmark = pytest.mark.usefixtures("lightning")
+
+STOPPER = "callbacks.EarlyStopping('val_loss', patience=2)"
+CHECKPOINT = "callbacks.ModelCheckpoint(monitor='seen', mode='max', save_top_k=3)"
+NEEDS_STEP_FORM = {
+    "the callback BackboneFinetuning": "fine_tune_and_average()",
+    "Module has on_train_epoch_start()": "Module.on_train_epoch_start = lambda self: None",
+    "BatchNorm": "OPTIONS['accumulate_grad_batches'] = 2",
+    "limit_train_batches": "OPTIONS['limit_train_batches'] = 2",
+    "the callback EarlyStopping": f"OPTIONS['callbacks'] += [{CHECKPOINT}, {STOPPER}]",
+    "the training metric train_loss": (
+        "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(monitor='train_loss')]"
+    ),
+    "does not return one DataLoader": (
+        "Module.val_dataloader = lambda self: [DataLoader(samples(4, 0))] * 2"
+    ),
+    "may return None": "def step(self, batch):\n    return None\nModule.training_step = step",
+    "uses self.logger": "def note(self):\n    self.logger.save()\nModule.note = note",
+    "changes weights": "def follow(self):\n    self.bias.data.mul_(0.9)\nModule.follow = follow",
+}
+REFUSED = {
+    "strategy": "OPTIONS['strategy'] = 'fsdp'",
+    "max_time": "OPTIONS['max_time'] = '00:01:00:00'",
+    "reload_dataloaders_every_n_epochs": "OPTIONS['reload_dataloaders_every_n_epochs'] = 1",
+    "LearningRateFinder": "OPTIONS['callbacks'] += [callbacks.LearningRateFinder()]",
+    "worker_init_fn": (
+        "Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, worker_init_fn=print)"
+    ),
+    "val_check_interval": f"OPTIONS.update(val_check_interval=2, callbacks=[{STOPPER}])",
+}
+# The code, and some of the keys that it implies in the "step" form.
+LENGTHS = {
+    "OPTIONS.update(max_epochs=None, max_steps=7.0)": {"steps": 7, "evaluate_every_steps": 5},
+    "OPTIONS.update(val_check_interval=3, check_val_every_n_epoch=None)": {
+        "steps": 15,
+        "evaluate_every_steps": 3,
+    },
+    "OPTIONS['fast_dev_run'] = 2": {"epochs": 1},
+    "OPTIONS['callbacks'] += [callbacks.StochasticWeightAveraging(0.1)]": {"epochs": 4},
+    "OPTIONS.update(accumulate_grad_batches=2, devices=2)": {"global_batch": 16, "data_shards": 2},
+}
+
+
+def load(project, code, form):
+    """Imports the script as a worker does, which takes less time than a whole check."""
+    project.write("lightning_trainer.py", code, "main()")
+    python = {"main": True, "edition": 2, "form": form}
+    project.set(python=python, training={"epochs": 3, "global_batch": 4})
+    return interface.import_script(json.dumps(project.spec), form == "step", False, None, 1).script
+
+
+def needed():
+    return {key.partition(".")[2]: json.loads(value) for key, value in needed_keys().items()}
+
+
+@pytest.mark.parametrize("reason", NEEDS_STEP_FORM)
+def test_script_that_the_loss_form_would_change_asks_for_the_step_form(project, reason):
+    with pytest.raises(ScriptError) as caught:
+        load(project, NEEDS_STEP_FORM[reason], "loss")
+    assert_contains(str(caught.value), reason, 'set python.form = "step"')
+    assert needed()["form"] == "step"
+
+
+def test_script_with_only_what_convoy_does_keeps_the_loss_form(project):
+    code = f"""
+OPTIONS.update(callbacks=[{STOPPER}, callbacks.LearningRateMonitor()], limit_test_batches=2)
+Module.test_step = Module.on_fit_end = lambda *_: None"""
+    project.set(training={"patience": 2, "best_by": "loss"})
+    script = load(project, code, "loss")
+    assert "form" not in needed()
+    assert needed()["patience"] == 2
+    assert all(
+        warning.code != Code.CHANGED_TRAINING for warning in script.warning_log.warnings.values()
+    )
+
+
+def test_checkpoint_selects_the_best_epoch_and_the_stopper_runs_as_a_callback(project):
+    load(project, f"OPTIONS['callbacks'] += [{STOPPER}, {CHECKPOINT}]", "step")
+    assert {"best_by": "seen", "best_is": "highest", "keep_best": 3}.items() <= needed().items()
+    assert "patience" not in needed()
+
+
+@pytest.mark.parametrize("code", LENGTHS)
+def test_length_and_batch_are_those_of_the_trainer(project, code):
+    load(project, code, "step")
+    assert LENGTHS[code].items() <= needed().items()
+
+
+@pytest.mark.parametrize("name", REFUSED)
+def test_setting_that_cannot_run_is_refused_by_name(project, name):
+    assert list(load(project, REFUSED[name], "step").refusals.found) == [name]
+
+
+def test_hook_of_a_module_without_a_trainer_is_refused_by_name(project):
+    project.write("lightning_trainer.py", "Module.on_train_epoch_end = lambda self: None")
+    project.set(python={"edition": 2})
+    script = interface.import_script(json.dumps(project.spec), False, False, None, 4).script
+    assert list(script.refusals.found) == ["on_train_epoch_end"]
