@@ -49,7 +49,9 @@ def first_pass(create, seed_of_rank, clock):
     Rank.world = World(RANKS, torch.device("cpu"), True, Path("train.py"), print)
     Rank(0, []).activate()
     log = WarningLog()
-    script = types.SimpleNamespace(has_ranks=True, call=call, warn=log.warn, notes=[])
+    script = types.SimpleNamespace(
+        has_ranks=True, runs_trainer_loop=False, call=call, warn=log.warn, notes=[]
+    )
     sampler = Sampler(script, DATASET, {"seed": 7, "global_batch": RANKS * SHARD_SIZE}, RANKS)
     assert not log.warnings, log.warnings
     return [list(keys) for keys in sampler.batches(0)]
