@@ -4,6 +4,7 @@ These tests use a small trainer of their own, which starts much faster than a li
 """
 
 import importlib.util
+import json
 import sys
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from convoy_worker.distributed.rank import Rank, World
 from convoy_worker.frameworks.callback_state import load_rank_zero
 from convoy_worker.process.job_code import Job
 from convoy_worker.tensors.packing import unpack
-from support.groups import Group, ScriptFailed
+from support.groups import Group, ScriptFailed, Worker
 from support.projects import assert_contains
 
 STEPS = 5
@@ -36,12 +37,14 @@ class Callback(Hook):
             self.replaced[name] = (self.replaced[name] + weight.detach()) / 2
         if trainer.step == 2:
             self.late = AveragedModel(trainer.model, multi_avg_fn=get_ema_multi_avg_fn(0.5))
+            self.aliases = list(self.late.module[0].state_dict().values())
+            self.columns = trainer.batch[0][:, :2]
             self.view = model[0].weight.detach()
             self.in_place['more'] = torch.ones(2)
         tensors = [*self.early.parameters(), *self.in_place.values(), *self.replaced.values()]
         if self.late:
             self.late.update_parameters(trainer.model)
-            tensors += [*self.late.parameters(), self.view]
+            tensors += [*self.late.parameters(), *self.aliases, self.view]
         trainer.factor = 1 + sum(tensor.mean().item() for tensor in [*tensors, self.large]) / 50
 """
 CALLBACKS["probe"] = """
@@ -214,6 +217,19 @@ class Callback(Hook):
         self.durations.append(datetime.datetime.now() - self.step_time)
         self.total = torch.tensor(time.time() - self.start_time, dtype=torch.float64)
 """
+ADDED_GROUP = """
+def setup(device):
+    model = DistributedDataParallel(nn.Sequential(nn.Linear(8, 8), nn.Linear(8, 4)))
+    model.module[0].requires_grad_(False)
+    sgd = torch.optim.SGD(model.module[1].parameters(), 0.2, momentum=0.5)
+    decay = torch.optim.lr_scheduler.ExponentialLR(sgd, 0.9)
+    return {'model': model, 'sgd': sgd, 'decay': decay, 'seen': 0}
+def factor(state, batch, progress):
+    if progress.step == 2:
+        layer = state['model'].module[0].requires_grad_(True)
+        state['sgd'].add_param_group({'params': layer.parameters(), 'lr': 0.1})
+    return 1.0
+"""
 # The code of `before`, by a phrase of its refusal.
 REFUSED = {
     "list_iterator into Callback.batches": "self.batches = iter([1])",
@@ -283,9 +299,40 @@ def test_long_check_finds_a_log_that_a_new_rank_would_lack(project):
 
 
 def test_hook_that_changes_the_dataset_is_refused(project):
-    group = Group(write(project, with_before("trainer.data.scale += 1")))
-    with pytest.raises(ScriptFailed, match="a hook changes Points.scale"):
-        group.train(1)
+    write(project, with_before("trainer.data.scale += trainer.step"))
+    assert_contains(json.dumps(project.validate()), "a hook changes Points.scale", "changed_data")
+
+
+def test_long_own_step_may_add_a_parameter_group_from_edition_2_on(project):
+    project.linear(ADDED_GROUP)
+    with pytest.raises(ScriptFailed, match="changes the size or type of sgd"):
+        Group(project).train(3)
+    assert_new_workers_change_nothing(project.set(python={"edition": 2}))
+
+
+def fork_with_another_rate(project, monkeypatch, steps):
+    def load_as_fork(worker, packed):
+        worker.replica.load_state(unpack(torch.from_numpy(packed)), True)
+
+    monkeypatch.setattr(Worker, "load", load_as_fork)
+    packed = Group(project).train(steps).workers[0].call("save")
+    fork = Group(project.set(python={"parameters": {"learning_rate": 0.01}}))
+    fork.workers[0].call("load", packed)
+    fork.steps = steps
+    return fork
+
+
+def test_fork_with_new_settings_continues_the_callbacks(project, monkeypatch):
+    # The callback asserts that its counters fit the step.
+    fork_with_another_rate(write(project, CALLBACKS["variables"]), monkeypatch, 3).train(1)
+
+
+@pytest.mark.parametrize("name", ["unfreezing", "settings"])
+def test_fork_with_new_settings_is_refused_after_a_new_group_or_scheduler(
+    project, monkeypatch, name
+):
+    with pytest.raises(ScriptFailed, match="fork from a checkpoint before that"):
+        fork_with_another_rate(write(project, CALLBACKS[name]), monkeypatch, 3)
 
 
 def test_object_that_fails_to_copy_itself_is_named_and_the_script_is_not_blamed(project):

@@ -5,22 +5,19 @@ epochs, in which `on_fit_start` runs again, and they often leave out averaged we
 """
 
 import contextlib
-import numbers
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from torch import nn
-from torch.utils.data import DataLoader
 
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.copying import TrainerCopier
-from convoy_worker.frameworks.reachable import DataSearch
 from convoy_worker.ranks.snapshot import read_rank_zero
 from convoy_worker.ranks.state import RankState
 from convoy_worker.ranks.tracking import kinds
-from convoy_worker.ranks.tracking.baseline import Scope, is_same
-from convoy_worker.ranks.tracking.tracker import Tracker
+from convoy_worker.ranks.tracking.baseline import Scope
+from convoy_worker.ranks.tracking.tracker import Tracker, is_stepped
 from convoy_worker.tensors.packing import Tensors
 
 TRAINER_PACKAGES = (
@@ -30,8 +27,6 @@ TRAINER_PACKAGES = (
     "pytorch_lightning",
     "transformers",
 )
-# The objects of datasets whose settings are compared around each step.
-MAX_WATCHED_OBJECTS = 64
 # By the id of each dict that `load_rank_zero` has filled. These remember its initial contents.
 LOADED_STATES: dict[int, RankState] = {}
 
@@ -50,8 +45,7 @@ class CallbackState(Tracker):
         hooks use, at any depth. It stops at `constants`, at the library's objects that the Trainer
         holds directly, and at the attributes in `ignored`, such as "trainer._loaders".
         """
-        self.script = copier.script
-        self.watched_data = watched_objects(copier.reachable.data)
+        self.data_settings = copier.data_settings
         own = {"trainer": trainer, "globals": copier.namespace}
         roots = name_callbacks(callbacks) | (parts or {}) | own
         library_objects = {
@@ -62,23 +56,8 @@ class CallbackState(Tracker):
         constants = (constants or {}) | library_objects
         super().__init__(Scope(roots, constants, copier.shared, frozenset(ignored)))
 
-    @contextlib.contextmanager
-    def watching(self) -> Iterator[None]:
-        """Convoy loads batches ahead and in other processes, which miss a hook's change."""
-        earlier = [dict(vars(value)) for value in self.watched_data]
-        yield
-        for value, attributes in zip(self.watched_data, earlier, strict=True):
-            for name, setting in attributes.items():
-                if not is_same(setting, vars(value).get(name)) and is_setting(name, setting):
-                    self.refuse_changed_data(f"{type(value).__name__}.{name}")
-
-    def refuse_changed_data(self, setting: str) -> None:
-        assert self.script
-        self.script.refuse_unless_accepted(
-            "changed_data",
-            f"a hook changes {setting}, which does not reach the processes that load the batches",
-            "give the dataset a method set_epoch(epoch), and make the change there",
-        )
+    def watching(self) -> contextlib.AbstractContextManager[None]:
+        return self.data_settings.watching() if self.data_settings else super().watching()
 
 
 def name_callbacks(callbacks: Iterable[Any]) -> dict[str, Any]:
@@ -92,28 +71,11 @@ def name_callbacks(callbacks: Iterable[Any]) -> dict[str, Any]:
 
 
 def is_part_of_trainer(cls: type) -> bool:
-    if issubclass(cls, nn.Module | dict) or kinds.has_base(cls, ("LightningDataModule",)):
+    """False for what a subclass may add from the same packages, such as a second optimizer."""
+    if issubclass(cls, nn.Module | dict) or is_stepped(cls):
         return False
-    return kinds.is_from(cls, TRAINER_PACKAGES) and not kinds.has_base(cls, kinds.CALLBACK_CLASSES)
-
-
-def watched_objects(data: DataSearch) -> list[Any]:
-    """The datasets, transforms and collators."""
-    watched = []
-    for value in data.objects.values():
-        cls: type = type(value)
-        is_object = data.kind_of(value) is kinds.Kind.HOLDER and cls.__dictoffset__
-        if is_object and not issubclass(cls, DataLoader | dict):
-            watched.append(value)
-        if len(watched) == MAX_WATCHED_OBJECTS:
-            break
-    return watched
-
-
-def is_setting(name: str, value: Any) -> bool:
-    """Other attributes may be caches, which reading a validation sample fills."""
-    is_simple = isinstance(value, numbers.Number | str | tuple) or callable(value)
-    return is_simple and not name.startswith("_")
+    is_from_script = kinds.has_base(cls, ("LightningDataModule", *kinds.CALLBACK_CLASSES))
+    return kinds.is_from(cls, TRAINER_PACKAGES) and not is_from_script
 
 
 def load_rank_zero(root: dict[str, Any], tensors: Tensors) -> None:

@@ -12,8 +12,9 @@ from typing import Any
 from torch import Tensor
 
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.frameworks.data_settings import DataSettings
 from convoy_worker.frameworks.reachable import Reachable, hooks_of
-from convoy_worker.frameworks.variables import Variables
+from convoy_worker.frameworks.variables import Variable, Variables
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.tracking import kinds
 from convoy_worker.ranks.tracking.kinds import Contents, Kind
@@ -29,16 +30,20 @@ class TrainerCopier:
         """`roots` must not be used for training. `shared` adds to the objects that are not copied,
         such as datasets and loggers. `script` is None in a process that only reads a job's result.
         """
-        self.script = script
         self.roots = roots
         self.reachable = Reachable(roots, shared)
-        self.variables = Variables({use.name: use.variable for use in self.reachable.uses})
+        self.data_settings = script and DataSettings(script, self.reachable.data)
+        listed: dict[str, Variable] = {}
+        for use in self.reachable.uses:
+            # A function that defines a class may have been called twice.
+            listed[f"{use.name}#{len(listed)}" if use.name in listed else use.name] = use.variable
+        self.variables = Variables(listed)
         # The objects that all ranks share, by path.
         paths = self.reachable.hooks.paths
         self.shared = {paths[key]: value for key, value in self.reachable.shared.items()}
         for use in self.reachable.hooks.uses.values():
             if type(use.variable.owner) is types.CellType:
-                self.shared[f"the cell of {use.name}"] = use.variable.owner
+                self.shared[f"cell {len(self.shared)} of {use.name}"] = use.variable.owner
         Rank.world.switch_hooks.append(lambda rank: self.variables.switch(rank.variables))
         if script:
             script.ignored_objects += filter(kinds.is_log, self.shared.values())

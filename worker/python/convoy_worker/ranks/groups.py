@@ -17,20 +17,19 @@ GROUPS = "<parameter groups>"
 
 # The names of each group's parameters, by the path of the optimizer.
 Layouts = dict[str, list[list[str]]]
+NamedParameters = list[tuple[str, Tensor]]
 
 
 class ParameterGroups:
-    def __init__(self, optimizers: dict[str, Any], parameters: list[tuple[str, Tensor]]) -> None:
-        """Both are as `setup()` has left them. Parameters keep these names even if pruned."""
+    def __init__(self, optimizers: dict[str, Any], parameters: NamedParameters) -> None:
+        """`optimizers` are those whose groups may change, as `setup()` has left them."""
         self.optimizers = optimizers
-        self.parameters = dict(parameters)
-        self.names = {id(parameter): name for name, parameter in parameters}
-        self.initial = {path: self.layout_of(path) for path in optimizers}
+        self.initial = self.layouts(parameters)
 
-    def layout_of(self, path: str) -> list[list[str]]:
-        groups = self.optimizers[path].param_groups
+    def layouts(self, parameters: NamedParameters) -> Layouts:
+        names = {id(parameter): name for name, parameter in parameters}
         try:
-            return [[self.names[id(weight)] for weight in group["params"]] for group in groups]
+            return {path: layout_of(value, names) for path, value in self.optimizers.items()}
         except KeyError:
             raise ScriptError(
                 "a step gives the optimizer a parameter that the model did not have at the start",
@@ -38,25 +37,31 @@ class ParameterGroups:
                 code=Code.UNSUPPORTED_FEATURE,
             ) from None
 
-    def changes(self) -> Layouts:
-        layouts = {path: self.layout_of(path) for path in self.optimizers}
+    def changes(self, parameters: NamedParameters) -> Layouts:
+        layouts = self.layouts(parameters)
         return {path: layout for path, layout in layouts.items() if layout != self.initial[path]}
 
-    def restore(self, changes: Layouts) -> None:
+    def restore(self, changes: Layouts, parameters: NamedParameters) -> None:
         """Leaves the groups' settings to `load_state_dict`."""
-        for path in self.changes() | changes:
+        by_name = dict(parameters)
+        for path in self.changes(parameters) | changes:
             layout = changes.get(path) or self.initial[path]
-            if not all(name in self.parameters for names in layout for name in names):
+            is_known = all(name in by_name for names in layout for name in names)
+            if not is_known or path not in self.optimizers:
                 raise StateMismatch(
-                    "the saved optimizer has parameters that the script's model lacks",
-                    hint="use the code and the parameters with which the state was saved",
+                    "the saved optimizer has parameter groups that this job can't load",
+                    hint="use the code and the python.edition with which the state was saved",
                 )
             # Change the list in place, since a wrapper may share it.
             groups = self.optimizers[path].param_groups
             del groups[len(layout) :]
             groups += [dict(groups[0]) for _ in layout[len(groups) :]]
             for group, names in zip(groups, layout, strict=True):
-                group["params"] = [self.parameters[name] for name in names]
+                group["params"] = [by_name[name] for name in names]
+
+
+def layout_of(optimizer: Any, names: dict[int, str]) -> list[list[str]]:
+    return [[names[id(weight)] for weight in group["params"]] for group in optimizer.param_groups]
 
 
 def stored_groups(shared: Tensors) -> Layouts:

@@ -104,7 +104,9 @@ class RankState:
         self.values = StateValues(self.initial, global_ids)
         self.refuse_views_of_modules()
         self.initial_members = self.members()
-        self.groups = ParameterGroups(self.optimizers, self.initial_members.parameters)
+        self.groups = ParameterGroups(
+            {} if is_first_edition() else self.optimizers, self.initial_members.parameters
+        )
         self.lambda_counts = count_lambdas(self.schedulers)
         if self.tracker:
             named = {prefix.removesuffix(".") or "model": m for prefix, m in self.modules.items()}
@@ -147,6 +149,10 @@ class RankState:
         if not self.listed_members.is_current():
             self.listed_members = Members(self.modules, self.parameters)
         return self.listed_members
+
+    def stable_members(self) -> Members:
+        """The latest `members`, or the initial ones if steps may rename them, as pruning does."""
+        return self.initial_members if self.tracker else self.listed_members
 
     def weights(self) -> Tensors:
         """The same as `Captured.weights`."""
@@ -200,7 +206,7 @@ class RankState:
     def capture(self, with_shared: bool = True, members: Members | None = None) -> Captured:
         """Returns the state without copying its tensors. Pass `members` if they are at hand."""
         members = members or self.members()
-        self.structure.require_same(self.initial_members if self.tracker else members)
+        self.structure.require_same(self.stable_members())
         weights, buffers, private = self.describe(members)
         if self.tracker:
             private[TRACKED] = self.tracker.describe(members.tensors)
@@ -230,7 +236,7 @@ class RankState:
             for path, scheduler in self.schedulers.items()
         }
         optimizers = {path: optimizer.state_dict() for path, optimizer in self.optimizers.items()}
-        changes = self.groups.changes()
+        changes = self.groups.changes(self.stable_members().parameters)
         if changes and not self.tracker and count_lambdas(self.schedulers) != self.lambda_counts:
             raise ScriptError(
                 "a step adds a function to a scheduler's lr_lambdas, which can't be saved",
@@ -294,7 +300,7 @@ class RankState:
         unstored_objects = RankEncoder(current.private).objects
         decoder = RankDecoder(state.private, Rank.world.device, unstored_objects)
         private = decoder.value
-        self.groups.restore(stored_groups(state.shared))
+        self.groups.restore(stored_groups(state.shared), self.stable_members().parameters)
         assignments = []
         if self.tracker:
             assignments = self.tracker.restore(private[TRACKED], Rank.world.device)

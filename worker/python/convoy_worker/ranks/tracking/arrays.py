@@ -29,7 +29,7 @@ class ArrayWriter:
             data = numpy.ascontiguousarray(array).reshape(-1).view("uint8")
             location = self.add(torch.from_numpy(data if data.flags.writeable else data.copy()))
             return ["numpy", location, array.dtype.str, array.shape]
-        if array.nbytes >= LARGE_BYTES or not array.is_contiguous():
+        if array.nbytes >= LARGE_BYTES or not is_row_major(array):
             name = str(len(self.separate))
             self.separate[name] = array
             return ["separate", name]
@@ -47,6 +47,11 @@ class ArrayWriter:
         with torch.autocast("cpu", enabled=False):
             flatten = torch._utils._flatten_dense_tensors
             return self.separate | {name: flatten(parts) for name, parts in self.joined.items()}
+
+
+def is_row_major(tensor: Tensor) -> bool:
+    """Whether a copy would be contiguous. Another order is kept, since it selects the kernels."""
+    return tensor.is_contiguous() or torch.empty_like(tensor, device="meta").is_contiguous()
 
 
 def read_array(location: list[Any], tensors: Tensors) -> Any:

@@ -33,8 +33,8 @@ class Watch:
         self.with_dict = [holder for holder in holders if type(holder).__dictoffset__]
         # These follow the changes of the holders.
         self.views: list[Any] = []
-        for attributes in map(vars, self.with_dict):
-            self.views += [dict.keys(attributes), dict.values(attributes)]
+        for holder in self.with_dict:
+            self.views += [dict.keys(vars(holder)), dict.values(vars(holder))]
         for holder in holders:
             base = kinds.native_base(type(holder))
             if issubclass(base, dict):

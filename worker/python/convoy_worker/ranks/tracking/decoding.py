@@ -123,6 +123,9 @@ class ObjectDecoder:
     def decode_view(self, base: Any, shape: list[int], strides: list[int]) -> Any:
         return self.decode(base).detach().as_strided(shape, strides)
 
+    def decode_alias(self, first: Any) -> Any:
+        return self.decode(first).detach()
+
     def decode_stored(self, location: list[Any]) -> Any:
         return read_array(location, self.tensors)
 

@@ -26,6 +26,7 @@ from convoy_worker.ranks.tracking import kinds, names
 from convoy_worker.ranks.tracking.arrays import ArrayWriter
 from convoy_worker.ranks.tracking.baseline import Baseline, hook_dicts_of, is_default_internal
 from convoy_worker.ranks.tracking.kinds import Kind
+from convoy_worker.script.fingerprints import is_numpy
 from convoy_worker.state.encoding import JSON_TYPES
 
 # A metric of torchmetrics creates these attributes again in `__setstate__`.
@@ -47,6 +48,7 @@ class ObjectEncoder:
         # The new objects, and the position of each among them by its id.
         self.new_objects: list[Any] = []
         self.numbers: dict[int, int] = {}
+        self.new_by_address: dict[int, Tensor] = {}
         # The paths of the originals that have been referred to.
         self.referenced: set[str] = set()
         # Further objects that a rank has when it is restored: their names, by their ids.
@@ -101,7 +103,7 @@ class ObjectEncoder:
     def encode_value(self, value: Any) -> list[Any]:
         if isinstance(value, enum.Enum):
             return ["enum", self.encode(type(value)), self.encode(value.value)]
-        if kinds.is_numpy(type(value), "generic"):
+        if is_numpy(type(value), "generic"):
             return ["numpy scalar", value.tobytes().hex(), value.dtype.str]
         match value:
             case bytes():
@@ -199,9 +201,13 @@ class ObjectEncoder:
             strides = torch.empty_like(tensor, device="meta").stride()
             return ["empty", self.encode(tensor.dtype), tensor.shape, strides, tensor.is_cpu]
         # The result of `weight.detach()` follows the later changes of the weight.
-        base = self.tensors_by_address.get(tensor.data_ptr())
+        address = tensor.data_ptr()
+        base = self.tensors_by_address.get(address)
         if base is not None and tensor.numel() and base.dtype == tensor.dtype:
             return ["view", self.encode(base), tensor.shape, tensor.stride()]
+        first = self.new_by_address.setdefault(address, tensor)
+        if first is not tensor and tensor.numel() and has_same_layout(first, tensor):
+            return ["alias", self.encode(first)]
         return ["stored", self.arrays.add(tensor)]
 
     def encode_generator(self, generator: Any) -> list[Any]:
@@ -240,6 +246,12 @@ class ObjectEncoder:
         contents = [tuple(kinds.read(cell).attributes.values()) for cell in new_cells]
         rest = (function.__defaults__, keywords, tuple(vars(function).items()), tuple(contents))
         return ["closure", module, code.co_name, codes.index(code), cells, self.encode(rest)]
+
+
+def has_same_layout(first: Tensor, second: Tensor) -> bool:
+    if (first.dtype, first.shape) != (second.dtype, second.shape):
+        return False
+    return first.stride() == second.stride() or (first.is_contiguous() and second.is_contiguous())
 
 
 def is_metric(module: nn.Module) -> bool:

@@ -13,10 +13,10 @@ import random
 import types
 import typing
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain
 from pathlib import PurePath
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import torch
 from torch import Tensor, nn
@@ -51,7 +51,7 @@ class Kind(enum.Enum):
 
 VALUE_TYPES = (bytes, complex, range, enum.Enum, PurePath, torch.dtype, torch.device)
 TIME_TYPES = (datetime.date, datetime.timedelta)
-WEAK_TYPES = (weakref.ref, *weakref.ProxyTypes)
+WEAK_TYPES: tuple[type, ...] = (weakref.ref, *weakref.ProxyTypes)
 COMPOSITE_TYPES = (tuple, frozenset, slice, types.MethodType, functools.partial, *WEAK_TYPES)
 CONSTANT_TYPES = (type, types.ModuleType, types.BuiltinFunctionType, Dataset, DataLoader, Sampler)
 # These are matched by name, so that their libraries need not be imported.
@@ -82,6 +82,8 @@ IMMUTABLE_OR_UNINSTANTIABLE = 1 << 8 | 1 << 7
 # A container with more items is taken for data, such as a list of files, and is not searched.
 MAX_ITEMS = 4096
 
+Result = TypeVar("Result")
+
 
 class Contents(NamedTuple):
     attributes: dict[str, Any]
@@ -89,13 +91,18 @@ class Contents(NamedTuple):
     items: list[Any]
 
 
+def cached_by_class(function: Callable[[Any], Result]) -> Callable[[Any], Result]:
+    """`functools.cache` under a type that accepts classes, which mypy takes for unhashable."""
+    return functools.cache(function)
+
+
 def kind_of(value: Any) -> Kind:
     kind = kind_of_class(type(value))
     return Kind.OPAQUE if kind is Kind.ARRAY and not is_dense(value) else kind
 
 
-@functools.cache
-def kind_of_class(cls: type) -> Kind:
+@cached_by_class
+def kind_of_class(cls: Any) -> Kind:
     if cls in JSON_TYPES or issubclass(cls, VALUE_TYPES + TIME_TYPES) or is_numpy(cls, "generic"):
         return Kind.VALUE
     if issubclass(cls, COMPOSITE_TYPES):
@@ -115,7 +122,7 @@ def kind_of_class(cls: type) -> Kind:
 
 
 def is_constant(cls: type) -> bool:
-    if cls is object or issubclass(cls, CONSTANT_TYPES) or is_harmless(cls):
+    if is_harmless(cls) or cls is object or issubclass(cls, CONSTANT_TYPES):
         return True
     return has_base(cls, PREPROCESSOR_CLASSES) or is_from(cls, CONSTANT_PACKAGES)
 
@@ -151,17 +158,19 @@ def is_dense(array: Any) -> bool:
 def is_log(value: Any) -> bool:
     """Whether training can't depend on `value`, as with a progress bar, a lock or a log file."""
     cls: type = type(value)
+    if is_harmless(cls):
+        return kind_of_class(cls) is Kind.CONSTANT
     if issubclass(cls, io.IOBase):
         return bool(value.closed or value.writable())
-    return cls.__module__ == "_thread" or (kind_of_class(cls) is Kind.CONSTANT and is_harmless(cls))
+    return cls.__module__ == "_thread"
 
 
-@functools.cache
+@cached_by_class
 def native_base(cls: type) -> Any:
     """The one of NATIVE_BASES that `cls` extends in Python, or None."""
     if cls in NATIVE_BASES:
         return cls
-    if cls is typing.Generic:  # type: ignore[comparison-overlap]
+    if cls is typing.Generic:
         return object
     has_python_flags = cls.__flags__ & (HEAP_TYPE | IMMUTABLE_OR_UNINSTANTIABLE) == HEAP_TYPE
     has_native_constructor = isinstance(vars(cls).get("__new__"), types.BuiltinFunctionType)

@@ -12,14 +12,12 @@ from convoy_worker.script.fingerprints import is_job_file
 
 # The parts of the standard library that a state may name. The rest could start programs.
 STANDARD_MODULES = ("_operator", "argparse", "collections", "functools", "math", "time", "types")
-BUILTINS: dict[str, Any] = {
-    value.__name__: value
-    for value in (
-        *(bool, dict, float, frozenset, int, list, set, slice, str, tuple),
-        *(abs, len, max, min, print, sum),
-        *(types.CellType, types.MethodType, weakref.ref, *weakref.ProxyTypes),
-    )
-}
+BUILTIN_VALUES: tuple[Any, ...] = (
+    *(bool, dict, float, frozenset, int, list, set, slice, str, tuple),
+    *(abs, len, max, min, print, sum),
+    *(types.CellType, types.MethodType, weakref.ref, *weakref.ProxyTypes),
+)
+BUILTINS = {value.__name__: value for value in BUILTIN_VALUES}
 
 
 @functools.cache

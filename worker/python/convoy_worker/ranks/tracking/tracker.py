@@ -132,7 +132,7 @@ class Tracker:
             for node in self.self_saving
         }
         arrays = self.describe_arrays(encoder, changes)
-        self.created = list(filter(is_stepped, encoder.new_objects))
+        self.created = [new for new in encoder.new_objects if is_stepped(type(new))]
         # As one string, this takes little time to encode again with the rest of the state.
         text = json.dumps([changes, own_states, arrays], separators=(",", ":"))
         return {"objects": text, "tensors": encoder.arrays.finish()}
@@ -253,7 +253,7 @@ class Tracker:
                 tensor = self.baseline.arrays[path]
                 tensor.requires_grad = autograd[0]
                 tensor.grad = decoder.decode(autograd[1])
-        self.created = list(filter(is_stepped, decoder.new_objects))
+        self.created = [new for new in decoder.new_objects if is_stepped(type(new))]
         assignments = list(saved.values())
         self.assign(assignments)
         return assignments
@@ -279,8 +279,10 @@ class Tracker:
             kinds.write(node.holder, Contents(restored, items))
 
 
-def is_stepped(value: Any) -> bool:
-    return hasattr(type(value), "step") and has_own_state(value)
+@kinds.cached_by_class
+def is_stepped(cls: type) -> bool:
+    """Whether `cls` is that of an optimizer or a scheduler."""
+    return hasattr(cls, "step") and hasattr(cls, "state_dict") and not issubclass(cls, nn.Module)
 
 
 def copy_of(array: Any) -> Any:
