@@ -7,6 +7,7 @@ does that. From then on, the only patch is the one that selects this process's d
 
 import functools
 import sys
+import threading
 import traceback
 from collections.abc import Callable
 from pathlib import Path
@@ -77,13 +78,14 @@ def run(spec: dict[str, Any], result: dict[str, Any], on_gpu: bool) -> int:
     device = torch.device("cuda:0" if on_gpu else "cpu")
     prepare_process(path, device, python["edition"])
     module, loader = create_module(path, [str(path), *python.get("arguments", [])], is_main=True)
+    # As under `python train.py`, a process that the script spawns then imports it by its path.
+    module.__spec__ = None
     finisher = Finisher(path, JobResult(spec, result, device))
     # This is the seed of a worker's import, so that random splits are the same as there.
     Seeder(spec["training"]["seed"]).seed("import")
     code = 0
     try:
-        with finisher.intercepting():
-            loader.exec_module(module)
+        finisher.run(lambda: loader.exec_module(module))
     except SystemExit as request:
         code = exit_code_of(request)
     except ConvoyError:
@@ -91,6 +93,8 @@ def run(spec: dict[str, Any], result: dict[str, Any], on_gpu: bool) -> int:
     except Exception as error:  # noqa: BLE001 - Python would print it too
         print_traceback(error)
         code = 1
+    # Python waits for the script's threads, such as an upload, but a worker's exit does not.
+    threading._shutdown()  # type: ignore[attr-defined]
     if finisher.call is None:
         raise ScriptError(
             f"{path.name} {'failed' if code else 'ended'} before the call of train() or fit() that "

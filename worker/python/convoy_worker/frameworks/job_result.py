@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor, nn
 
+from convoy_worker.frameworks.callback_state import load_rank_zero
 from convoy_worker.state.encoding import Decoder, Encoder
 from convoy_worker.state.flags import Flags
 from convoy_worker.state.format import MODEL_PREFIX, check_shapes, load_entries
@@ -63,26 +64,45 @@ class JobResult:
                 self.evaluations[entry["step"]] = metrics
         self.training = read_training_rows(result["rows"])
         self.returned_weights = Path(result["returned_weights"])
+        # Stored flags are changes to those of the model before anything is loaded.
+        self.flags: Flags | None = None
         # Whether the Trainer has got the final checkpoint.
         self.is_loaded = False
 
     def load_state(self, checkpoint: Checkpoint, state: dict[str, Any]) -> None:
         """For the "step" form. `state` is the dict that the adapter's `setup()` would return."""
-        from convoy_worker.frameworks.callback_state import load_rank_zero
-
         load_rank_zero(state, read_tensors(checkpoint.file))
 
+    @torch.no_grad()
     def load_parts(
         self, checkpoint: Checkpoint, model: nn.Module, optimizer: Any, schedulers: list[Any]
     ) -> None:
-        """For the "loss" form."""
-        if not self.python.get("ranks"):
-            load_without_ranks(read_tensors(checkpoint.file), model, optimizer, schedulers)
-            return
-        # This is the state that `Shorthand` builds.
-        scaler = torch.amp.GradScaler(enabled=False)
-        state = {"model": model, "optimizer": optimizer, "schedulers": schedulers, "scaler": scaler}
-        self.load_state(checkpoint, state)
+        """For the "loss" form, whose state `loss.state` has saved."""
+        self.flags = self.flags or Flags(model)
+        tensors = read_tensors(checkpoint.file)
+        entries = model.state_dict()
+        own = {
+            "extra": {
+                name: value for name, value in entries.items() if not isinstance(value, Tensor)
+            },
+            "optimizer": optimizer.state_dict(),
+            "schedulers": [scheduler.state_dict() for scheduler in schedulers],
+        }
+        decoder = Decoder(tensors, self.device, Encoder(own).objects)
+        stored = decoder.value
+        check_shapes(
+            {MODEL_PREFIX + name: weight for name, weight in tensors_of(model).items()},
+            {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)},
+        )
+        load_entries(model, "", tensors, stored["extra"])
+        for name, buffer in model.named_buffers():
+            if name in stored["buffers"] and not is_expanded(buffer):
+                buffer.copy_(stored["buffers"][name])
+        self.flags.load_changes(stored["changed_flags"])
+        load_optimizer(optimizer, stored["optimizer"])
+        for scheduler, state in zip(schedulers, stored["schedulers"], strict=True):
+            scheduler.load_state_dict(state)
+        decoder.load_object_states()
 
     def save_returned_weights(self, model: nn.Module) -> None:
         """Saves the weights for `convoy fetch` if they are not those of the checkpoint that it
@@ -122,34 +142,6 @@ def read_training_rows(rows: list[dict[str, Any]]) -> list[TrainedSteps]:
         entries.append(TrainedSteps(step, step - previous_step, loss, learning_rate, values))
         previous_step = step
     return entries
-
-
-@torch.no_grad()
-def load_without_ranks(
-    tensors: Tensors, model: nn.Module, optimizer: Any, schedulers: list[Any]
-) -> None:
-    """Loads what `loss.state` has saved."""
-    entries = model.state_dict()
-    own = {
-        "extra": {name: value for name, value in entries.items() if not isinstance(value, Tensor)},
-        "optimizer": optimizer.state_dict(),
-        "schedulers": [scheduler.state_dict() for scheduler in schedulers],
-    }
-    decoder = Decoder(tensors, next(model.parameters()).device, Encoder(own).objects)
-    stored = decoder.value
-    check_shapes(
-        {MODEL_PREFIX + name: weight for name, weight in tensors_of(model).items()},
-        {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)},
-    )
-    load_entries(model, "", tensors, stored["extra"])
-    for name, buffer in model.named_buffers():
-        if name in stored["buffers"] and not is_expanded(buffer):
-            buffer.copy_(stored["buffers"][name])
-    Flags(model).load_changes(stored["changed_flags"])
-    load_optimizer(optimizer, stored["optimizer"])
-    for scheduler, state in zip(schedulers, stored["schedulers"], strict=True):
-        scheduler.load_state_dict(state)
-    decoder.load_object_states()
 
 
 def tensors_of(model: nn.Module) -> Tensors:

@@ -49,8 +49,8 @@ def import_script(
         if not takeover.is_tuning:
             reject_optimizer_step(path, module, is_main)
 
-    with register_optimizer_step_pre_hook(check_step), takeover.intercepting():
-        loader.exec_module(module)
+    with register_optimizer_step_pre_hook(check_step):
+        takeover.run(lambda: loader.exec_module(module))
     return module, takeover.call
 
 

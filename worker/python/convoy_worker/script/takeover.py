@@ -9,7 +9,7 @@ import functools
 import logging
 import os
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from inspect import signature
 from typing import Any, NoReturn
@@ -57,6 +57,8 @@ class TrainerCall:
     # Takes the generators of torch, `random` and NumPy back to their states at the call. Use it
     # before each hook that may split the data, so that every process gets the same split.
     restore_generators: Callable[[], None]
+    # Whether the script has called `Tuner.lr_find` before.
+    follows_tuner: bool
 
 
 class TakenOver(BaseException):
@@ -73,10 +75,11 @@ class Interception(ABC):
         self.call: TrainerCall | None = None
         # Whether `Tuner.lr_find` is running, whose `fit()` is not the training call.
         self.is_tuning = False
+        self.has_tuned = False
         self.is_stopped = False
         # The reason for stopping the script, if it is an error.
         self.error: BaseException | None = None
-        # Removes the patches when `intercepting` ends.
+        # Removes the patches when `run` ends.
         self.undo = contextlib.ExitStack()
 
     @abstractmethod
@@ -87,14 +90,13 @@ class Interception(ABC):
     def train(self, call: TrainerCall, original: Callable[..., Any]) -> Any:
         """Runs instead of `original`, the method with which the Trainer would train."""
 
-    @contextlib.contextmanager
-    def intercepting(self) -> Iterator[None]:
-        """Patches the Trainers within the block. Afterwards, `call` is set if one was started."""
+    def run(self, execute_script: Callable[[], None]) -> None:
+        """Patches the Trainers while the script runs. Sets `call` if the script starts one."""
         watch = ImportWatch(PATCHED_MODULES, self.patch)
         try:
             with self.undo:
                 watch.start()
-                yield
+                execute_script()
         except BaseException:
             # The script may have caught `TakenOver`, and raised something else.
             if not self.is_stopped:
@@ -140,6 +142,7 @@ class Interception(ABC):
                 options_of(trainer, is_lightning),
                 self.calling_line(),
                 save_global_generators(),
+                self.has_tuned,
             )
             self.call = self.call or call
             return self.train(call, original)
@@ -147,17 +150,22 @@ class Interception(ABC):
         return record_and_train
 
     def tuning(self, find_rate: Callable[..., Any]) -> Callable[..., Any]:
-        def find_rate_with_real_fit(*arguments: Any, **options: Any) -> Any:
+        def find_rate_with_real_fit(tuner: Any, *arguments: Any, **options: Any) -> Any:
             self.is_tuning = True
+            self.has_tuned = True
             try:
-                return find_rate(*arguments, **options)
+                return find_rate(tuner, *arguments, **options)
             finally:
                 self.is_tuning = False
+                # These logged results refer to the Trainer's strategy, which a rank replaces.
+                loop = tuner._trainer.fit_loop.epoch_loop
+                loop._results.clear()
+                loop.val_loop._results.clear()
 
         return find_rate_with_real_fit
 
     def stop(self, error: BaseException | None = None) -> NoReturn:
-        """Unwinds the script. `intercepting` then raises `error`, which the script can't catch."""
+        """Unwinds the script. `run` then raises `error`, which the script can't catch."""
         if not self.is_stopped:
             self.is_stopped = True
             self.error = error
@@ -212,13 +220,11 @@ class Takeover(Interception):
         experiment = property(mock_experiment)
         self.undo.enter_context(patches.LIGHTNING_LOGGERS.wrap(lambda *_: experiment, module))
 
-    @contextlib.contextmanager
-    def intercepting(self) -> Iterator[None]:
+    def run(self, execute_script: Callable[[], None]) -> None:
         if self.is_main and Job.edition > 1:
             # This also covers the script's own calls of wandb, including those in its callbacks.
             os.environ["WANDB_MODE"] = "disabled"
-        with super().intercepting():
-            yield
+        super().run(execute_script)
 
     def refused(self, search: Callable[..., Any]) -> Callable[..., NoReturn]:
         def refuse(*_arguments: Any, **_options: Any) -> NoReturn:

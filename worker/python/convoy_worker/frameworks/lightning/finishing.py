@@ -13,8 +13,10 @@ from typing import Any
 
 import torch
 
+from convoy_worker.frameworks.copying import TrainerCopier
 from convoy_worker.frameworks.job_result import Checkpoint, JobResult, TrainedSteps, warn
 from convoy_worker.frameworks.lightning.hooks import lightning_package
+from convoy_worker.frameworks.lightning.loop.state import trainer_state
 from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
 from convoy_worker.frameworks.lightning.validation import LOSS_NAMES, metric_name
 from convoy_worker.patches import finishing as patches
@@ -58,19 +60,17 @@ class Replay:
         """Replaces the sanity check and the training loop."""
         trainer = self.trainer
         loop = trainer.fit_loop
-        if not self.result.has_real_loop:
-            self.find_loss_name(self.run_sanity_check())
+        self.find_loss_name(self.run_sanity_check())
         loop.setup_data()
         loop.reset()
+        self.check_first_rate()
         loop.on_run_start()
         load = self.load_parts
         if self.result.has_real_loop:
-            from convoy_worker.frameworks.lightning.trainer_state import state_of
-
-            load = functools.partial(self.result.load_state, state=state_of(trainer))
+            load = functools.partial(self.result.load_state, state=self.describe_state())
         for checkpoint in self.result.checkpoints:
             load(checkpoint)
-            self.offer_checkpoint(is_final=checkpoint.step == self.result.steps)
+            self.offer_checkpoint(checkpoint.step)
         self.result.is_loaded = True
         self.find_loss_name(list(trainer.callback_metrics))
         for callback in self.model_checkpoints():
@@ -78,6 +78,19 @@ class Replay:
         self.log_history()
         loop.restarting = False
         loop.on_run_end()
+
+    def check_first_rate(self) -> None:
+        """`Tuner.lr_find` has run again in this process, perhaps on another kind of device."""
+        training = self.result.training
+        if not (self.call.follows_tuner and training and training[0].step == 1):
+            return
+        own_rate = float(self.trainer.optimizers[0].param_groups[0]["lr"])
+        if not math.isclose(own_rate, training[0].learning_rate, rel_tol=1e-4):
+            warn(
+                f"after lr_find(), the first learning rate is {own_rate:g} here, but was "
+                f"{training[0].learning_rate:g} in the job. Saved hyperparameters have the former",
+                "replace the call of lr_find() by its result",
+            )
 
     def run_sanity_check(self) -> list[str]:
         """Returns the names that the validation has logged, if the Trainer has a sanity check."""
@@ -133,6 +146,17 @@ class Replay:
             for name, value in values.items()
         }
 
+    def describe_state(self) -> dict[str, Any]:
+        trainer = self.trainer
+        roots = {"trainer": trainer, "model": trainer.lightning_module}
+        roots["datamodule"] = trainer.datamodule
+        # Loading a state must not reset what the checkpoint callbacks have saved.
+        copier = TrainerCopier(
+            None, roots, shared=[*trainer.loggers, *trainer.checkpoint_callbacks]
+        )
+        copier.use_originals()
+        return trainer_state(trainer, copier)
+
     def load_parts(self, checkpoint: Checkpoint) -> None:
         """Loads a checkpoint of the "loss" form, which has none of the Trainer's own state."""
         trainer = self.trainer
@@ -171,7 +195,7 @@ class Replay:
             for tracker in (epochs.total, epochs.current):
                 tracker.processed = tracker.completed = earlier_passes
 
-    def offer_checkpoint(self, is_final: bool) -> None:
+    def offer_checkpoint(self, step: int) -> None:
         """Calls the checkpoint callbacks as the Trainer did in the loaded step."""
         trainer = self.trainer
         module = trainer.lightning_module
@@ -186,14 +210,14 @@ class Replay:
             callback._last_time_checked = -math.inf
             callback.on_train_batch_end(trainer, module, None, None, batch_index)
         for callback in trainer.checkpoint_callbacks:
-            # The job may not have validated in this step.
+            # The metric may not have been logged yet.
             if getattr(callback, "monitor", None) not in (None, *trainer.callback_metrics):
                 continue
-            if trainer.enable_validation:
+            if step in self.result.evaluations:
                 callback.on_validation_end(trainer, module)
             if ends_pass:
                 callback.on_train_epoch_end(trainer, module)
-        if is_final:
+        if step == self.result.steps:
             for callback in self.model_checkpoints():
                 self.replace_lost_file(callback)
         for tracker in (epochs.total, epochs.current):

@@ -1,0 +1,198 @@
+"""The code of a Lightning script before and after its call of `fit()`."""
+
+import csv
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+import torch
+from convoy_worker.tensors.files import read_tensors
+from support.finished_jobs import RETURNED_WEIGHTS, Job, assert_same_results, files_in
+from support.projects import assert_contains, read_script
+
+pytestmark = pytest.mark.usefixtures("lightning")
+
+AVERAGE = """
+class Average(pl.Callback):
+    def on_train_start(self, trainer, module):
+        self.bias = module.layer.bias.detach().clone()
+
+    def on_train_batch_end(self, trainer, module, *_):
+        self.bias.lerp_(module.layer.bias.detach(), 0.5)
+
+    def on_save_checkpoint(self, trainer, module, checkpoint):
+        checkpoint["state_dict"]["layer.bias"] = self.bias.clone()
+
+    def on_train_end(self, trainer, module):
+        module.layer.bias.data.copy_(self.bias)
+        Path(f"ended-{trainer.current_epoch}").touch(exist_ok=False)
+
+callbacks.append(Average())"""
+# Callbacks whose state or ending hook matters after training.
+CALLBACKS = {
+    "stopping": "EarlyStopping('valid_loss', patience=1)",
+    "swa": "StochasticWeightAveraging(0.01, swa_epoch_start=2, annealing_epochs=1, device=None)",
+    "pruning": "ModelPruning('l1_unstructured', [(model.layer, 'weight')], amount=0.25)",
+}
+FIT = "trainer.fit(model, data)"
+
+
+def script(before_trainer="", before_fit="", after_fit="", fit=FIT):
+    source = read_script("lightning_to_finish.py").replace(FIT, fit)
+    source = source.replace("# before the Trainer", before_trainer)
+    return source.replace("# before fit", before_fit).replace("# after fit", after_fit)
+
+
+def logged(folder, name):
+    with open(f"{folder}/logs/lightning_logs/version_0/metrics.csv") as file:
+        rows = [row for row in csv.DictReader(file) if row[name]]
+    return [float(row[column]) for row in rows for column in ("epoch", "step", name)]
+
+
+def assert_like_plain_script(job, keep_best=2):
+    job.run_plainly()
+    output = job.train(keep_best).finish()
+    assert "warning: " not in output
+    assert files_in("worker") == []
+    assert files_in("rest") == files_in("plain")
+    return assert_same_results()
+
+
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_rest_leaves_the_files_and_results_of_the_plain_script(project, form):
+    results = assert_like_plain_script(Job(project, script(), form))
+    assert results["best"] != results["final"]
+    for name in ("train_loss", "valid_loss", "test_mean"):
+        assert logged("rest", name) == pytest.approx(logged("plain", name), abs=1e-5)
+    assert not RETURNED_WEIGHTS.exists()
+
+
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_default_checkpoint_has_the_final_state(project, form):
+    source = script("callbacks[0] = checkpoint = pl.callbacks.ModelCheckpoint()")
+    assert_like_plain_script(Job(project, source, form))
+    name = "logs/lightning_logs/version_0/checkpoints/epoch=3-step=16.ckpt"
+    plain, rest = (torch.load(f"{folder}/{name}") for folder in ("plain", "rest"))
+    torch.testing.assert_close(
+        rest["optimizer_states"][0]["state"], plain["optimizer_states"][0]["state"]
+    )
+    assert rest["lr_schedulers"] == plain["lr_schedulers"]
+    assert [rest["epoch"], rest["global_step"]] == [plain["epoch"], plain["global_step"]]
+
+
+def test_averaged_weights_are_saved_and_returned(project):
+    assert_like_plain_script(Job(project, script(AVERAGE), "step"))
+    assert read_tensors(RETURNED_WEIGHTS).keys() == {"layer.weight", "layer.bias"}
+
+
+@pytest.mark.parametrize("name", CALLBACKS)
+def test_long_callbacks_of_lightning_end_as_in_the_plain_script(project, name):
+    source = script(f"callbacks.append(pl.callbacks.{CALLBACKS[name]})")
+    assert_like_plain_script(Job(project, source, "step"))
+
+
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_long_checkpoints_within_epochs_have_their_own_names(project, form):
+    code = "options |= dict(max_epochs=None, max_steps=14, val_check_interval=2)"
+    project.set(training={"steps": 14, "evaluate_every_steps": 2, "epochs": 7})
+    assert_like_plain_script(Job(project, script(code), form))
+
+
+def test_long_job_continues_from_the_scripts_own_checkpoint(project):
+    start = Path("start.ckpt").absolute()
+    saving = f"trainer.save_checkpoint({str(start)!r})"
+    Job(project, script("options['max_epochs'] = 1", after_fit=saving)).run_plainly()
+    shutil.rmtree("plain")
+    fit = f"trainer.fit(model, data, ckpt_path={str(start)!r})"
+    project.set(training={"epochs": 3})
+    assert_like_plain_script(Job(project, script(fit=fit), "step"))
+
+
+def test_checkpoints_that_the_job_has_not_kept_are_named(project):
+    code = "callbacks.append(pl.callbacks.ModelCheckpoint('steps', every_n_train_steps=5))"
+    output = Job(project, script(code)).train(keep_best=0).finish()
+    assert_contains(output, "had the best valid_loss, but the job has not kept it", "of step 15")
+    assert files_in("rest/steps") == ["epoch=3-step=16.ckpt"]
+    results = json.loads(Path("rest/results.json").read_text())
+    assert results["best_name"].startswith("epoch=3-step=16")
+
+
+def test_unseeded_split_is_that_of_the_workers(project):
+    record = "Path('split').write_text(str([self.splits[2].indices, INPUTS.sum()]))"
+    source = script().replace("pl.seed_everything(1)", "")
+    source = source.replace("[32, 8, 8])", f"[32, 8, 8]); {record}")
+    Job(project, source).train().finish()
+    assert Path("rest/split").read_text() == Path("worker/split").read_text()
+
+
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_rate_finder_and_validation_run_before_training(project, form):
+    code = """
+pl.tuner.Tuner(trainer).lr_find(model, data, min_lr=1e-4, max_lr=0.05, num_training=14)
+assert model.hparams.learning_rate != 0.01
+trainer.validate(model, data)"""
+    assert_like_plain_script(Job(project, script(before_fit=code), form))
+
+
+def test_rate_that_differs_from_the_jobs_is_named(project):
+    code = "pl.tuner.Tuner(trainer).lr_find(model, data, max_lr=0.05, num_training=14)"
+    job = Job(project, script(before_fit=code), "step").train()
+    job.result["rows"][0]["learning_rate"] = 0.5
+    assert_contains(job.finish(), "after lr_find()", "was 0.5 in the job")
+
+
+def test_batch_size_finder_is_refused_by_name_even_if_the_script_catches_errors(project):
+    code = "try:\n    pl.tuner.Tuner(trainer).scale_batch_size(model, data)\nexcept:\n    pass"
+    _, output = Job(project, script(before_fit=code)).start_worker()
+    assert_contains(output, "calls scale_batch_size()", "run it once without Convoy")
+
+
+def test_hardware_is_overridden_at_the_top_level(project):
+    job = Job(project, script("options |= dict(accelerator='gpu', devices=4, strategy='ddp')"))
+    job.spec["python"]["main"] = False
+    assert_contains(job.start_worker()[1], "set python.main = true")
+    job.spec["python"]["main"] = True
+    job.train().finish()
+
+
+def test_finally_block_tests_and_saves_only_the_trained_model(project):
+    fit = f"""
+try:
+    {FIT}
+except:
+    torch.save(model.state_dict(), "interrupted.pt")
+finally:
+    Path("tested").write_text(str(trainer.test(model, data)))
+raise SystemExit"""
+    Job(project, script(fit=fit)).train().finish()
+    assert files_in("worker") == []
+    assert Path("rest/tested").exists()
+    assert not Path("rest/interrupted.pt").exists()
+
+
+def test_second_stage_trains_in_one_process_with_a_warning(project):
+    job = Job(project, script(after_fit="pl.Trainer(max_epochs=1, logger=False).fit(model, data)"))
+    assert_contains(job.train().finish(), "warning: train.py:", "trains again, in this one process")
+    assert "checkpoints/epoch=0-step=4.ckpt" in files_in("rest")
+
+
+def test_failures_of_the_rest_are_reported(project):
+    job = Job(project, script()).train()
+
+    def failure_of(source):
+        Path("train.py").write_text(source)
+        code, output = job.try_to_finish()
+        assert code != 0
+        return output
+
+    output = failure_of(script(after_fit="1 / 0"))
+    assert_contains(output, "train.py", "ZeroDivisionError")
+    assert "convoy_worker" not in output
+    assert_contains(failure_of(script(after_fit="raise SystemExit('no luck')")), "no luck")
+    skipping = script(before_fit="if Path('logs').exists(): raise SystemExit")
+    assert_contains(failure_of(skipping), "ended before the call", "move the files")
+    catching = f"try:\n    {FIT}\nexcept Exception:\n    Path('went on').touch()"
+    output = failure_of(script("model.extra = torch.nn.Linear(1, 1)", fit=catching))
+    assert_contains(output, "state_dict keys differ")
+    assert not Path("rest/went on").exists()
