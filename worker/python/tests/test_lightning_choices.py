@@ -49,6 +49,50 @@ LENGTHS = {
     "OPTIONS['callbacks'] += [callbacks.StochasticWeightAveraging(0.1)]": {"epochs": 4},
     "OPTIONS.update(accumulate_grad_batches=2, devices=2)": {"global_batch": 16, "data_shards": 2},
 }
+# Scripts for which `convoy new` must find a spec with which the whole check passes.
+CHECKED = {
+    "weight_norm and a teacher": """
+def setup(self, stage):
+    self.head = nn.utils.weight_norm(self.head)
+    self.teacher = nn.Linear(4, 6, bias=False).requires_grad_(False)
+plain_step = Module.training_step
+def training_step(self, batch, index):
+    self.teacher.weight.data = 0.9 * self.teacher.weight + 0.1 * self.backbone[0].weight.data
+    return plain_step(self, batch, index)
+Module.setup, Module.training_step = setup, training_step""",
+    "a data module, a limit and a logged duration": """
+import time
+class Data(pl.LightningDataModule):
+    def prepare_data(self):
+        self.count = 30
+    def setup(self, stage):
+        self.parts = torch.utils.data.random_split(samples(self.count, 0), [23, 7])
+    def train_dataloader(self):
+        return DataLoader(self.parts[0], 4, shuffle=True, drop_last=True)
+    def val_dataloader(self):
+        return DataLoader(self.parts[1], 3, num_workers=1, persistent_workers=True)
+    def on_before_batch_transfer(self, batch, index):
+        return [batch[0] + self.trainer.training, batch[1]]
+Module.on_train_batch_end = lambda self, *_: self.log("time", time.perf_counter())
+ARGUMENTS["datamodule"] = Data()
+OPTIONS.update(limit_train_batches=3, accumulate_grad_batches=2)""",
+    "a batch sampler with accumulation on several devices": """
+batches = [[0, 1, 2], [3, 4], [5, 6, 7], [8, 9, 10, 11]] * 2
+Module.train_dataloader = lambda self: DataLoader(samples(12, 0), batch_sampler=batches)
+Module.on_train_batch_end = lambda self, *_: self.log("rank", self.global_rank, sync_dist=True)
+OPTIONS.update(accumulate_grad_batches=2, devices=2, strategy="ddp", sync_batchnorm=True)""",
+    "a training metric without validation": """
+OPTIONS.update(limit_val_batches=0, callbacks=[callbacks.ModelCheckpoint(monitor="train_loss")])""",
+}
+CHOSEN_KEYS = (
+    "python.sampler",
+    "training.best_by",
+    "training.best_is",
+    "training.data_shards",
+    "training.drop_last",
+    "training.epochs",
+    "training.global_batch",
+)
 
 
 def load(project, code, form):
@@ -90,6 +134,12 @@ def test_checkpoint_selects_the_best_epoch_and_the_stopper_runs_as_a_callback(pr
     assert "patience" not in needed()
 
 
+def test_stopper_whose_metric_may_be_missing_does_not_select_the_best_epoch(project):
+    lenient = "callbacks.EarlyStopping('absent', strict=False)"
+    load(project, f"OPTIONS['callbacks'] += [{lenient}, {STOPPER}]", "step")
+    assert needed()["best_by"] == "loss"
+
+
 @pytest.mark.parametrize("code", LENGTHS)
 def test_length_and_batch_are_those_of_the_trainer(project, code):
     load(project, code, "step")
@@ -99,6 +149,17 @@ def test_length_and_batch_are_those_of_the_trainer(project, code):
 @pytest.mark.parametrize("name", REFUSED)
 def test_setting_that_cannot_run_is_refused_by_name(project, name):
     assert list(load(project, REFUSED[name], "step").refusals.found) == [name]
+
+
+@pytest.mark.parametrize("case", CHECKED)
+def test_long_script_passes_the_check_without_a_change_to_its_training(project, case):
+    project.write("lightning_trainer.py", CHECKED[case], "OPTIONS['logger'] = False", "main()")
+    project.set(python={"main": True, "edition": 2, "form": "step"}, training={"data_shards": 1})
+    project.choose(*CHOSEN_KEYS)
+    report = project.validate()
+    assert report["metrics"]
+    assert not report.get("refusal")
+    assert not [warning for warning in report["warnings"] if warning["code"] == "changed-training"]
 
 
 def test_hook_of_a_module_without_a_trainer_is_refused_by_name(project):

@@ -7,7 +7,7 @@ import pytest
 import torch
 from convoy_worker.tensors.packing import unpack
 from support.forks import run_in_fork
-from support.groups import Group
+from support.groups import Group, ScriptFailed
 from support.projects import assert_contains
 
 pytestmark = pytest.mark.usefixtures("lightning")
@@ -219,6 +219,25 @@ OPTIONS["callbacks"] += [callbacks.LambdaCallback({save_at}=save)]"""
     assert_same_result(group, run_own_trainer())
 
 
+def test_long_training_continues_from_the_middle_of_an_epoch(project):
+    code = """
+def note(trainer, module, *_):
+    with open("data/steps", "a") as file:
+        print(trainer.current_epoch, trainer.fit_loop.batch_idx, trainer.global_step, file=file)
+    if trainer.global_step == 7:
+        trainer.save_checkpoint("data/start.ckpt")
+OPTIONS["callbacks"] += [callbacks.LambdaCallback(on_train_batch_end=note)]
+"""
+    write(project, code)
+    run_own_trainer()
+    steps = Path("data/steps")
+    remaining = steps.read_text().splitlines()[7:]
+    steps.unlink()
+    write(project, f"{code}ARGUMENTS['ckpt_path'] = 'data/start.ckpt'")
+    assert Group(project).train(8).steps == len(remaining)
+    assert steps.read_text().splitlines() == remaining
+
+
 @pytest.mark.parametrize("devices", [1, 2])
 def test_long_kill_at_any_collective_of_an_epochs_last_step_changes_nothing(project, devices):
     code = f"""
@@ -227,7 +246,7 @@ OPTIONS.update(devices={devices}, max_epochs=99)
 BATCH = 8 // {devices}
 Module.train_dataloader = lambda self: DataLoader(samples(32, seed=0), BATCH)
 OPTIONS["callbacks"] += [callbacks.EarlyStopping("val_loss", patience=99)]
-{PROBE}"""
+{PROBE.replace("module.probe", "self.probe")}"""
     write(project, code, shards=2, accumulation=2, epochs=99, global_batch=16)
     group = Group(project, workers=2).train(2)
     for reduction in range(group.reductions):
@@ -256,6 +275,17 @@ OPTIONS["callbacks"] += [callbacks.LambdaCallback(on_train_epoch_end=note)]"""
     group.steps += 1
     group.train(5)
     assert Path("data/epochs").read_text() == "0 True\n1 True\n"
+
+
+def test_long_check_of_a_step_after_the_last_runs_no_hooks(project):
+    code = "Module.on_train_batch_start = lambda self, *_: ([None] * 15)[self.global_step]"
+    Group(write(project, code)).train(16)
+
+
+def test_long_hook_that_replaces_the_optimizer_is_refused(project):
+    code = "Module.on_train_epoch_start = lambda self: self.trainer.strategy.setup_optimizers(None)"
+    with pytest.raises(ScriptFailed, match="replaces the Trainer's optimizers"):
+        Group(write(project, code)).train(1)
 
 
 def test_long_logged_numbers_and_images_reach_the_job(project, monkeypatch):

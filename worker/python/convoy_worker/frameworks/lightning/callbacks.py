@@ -21,7 +21,7 @@ DISPLAYS = (
 # These train on their own before the first step.
 FINDERS = ("BatchSizeFinder", "LearningRateFinder")
 COUNTERS = ("step", "epoch", "global_step")
-# Must match the limit of `checkpoints.keep_best` in `common/src/limits.rs`.
+# Must match `MAX_KEPT_CHECKPOINTS` in `common/src/limits.rs`.
 MAX_BEST_CHECKPOINTS = 16
 
 
@@ -47,7 +47,9 @@ def monitoring_checkpoints(trainer: Any) -> list[Any]:
 
 def ranking_callback(trainer: Any) -> Any:
     """The callback whose metric selects the best epoch, or None."""
-    candidates = monitoring_checkpoints(trainer) + of_kind(trainer, "EarlyStopping")
+    # The metric of a stopper that is not strict may never be logged.
+    stoppers = [stopper for stopper in of_kind(trainer, "EarlyStopping") if stopper.strict]
+    candidates = monitoring_checkpoints(trainer) + stoppers
     return candidates[0] if candidates else None
 
 

@@ -123,7 +123,8 @@ def equals_patience(trainer: Any, stopper: Any) -> bool:
     """Whether `training.patience` stops exactly when this EarlyStopping would."""
     ranking = callbacks.ranking_callback(trainer)
     return (
-        (stopper.monitor, stopper.mode) == (ranking.monitor, ranking.mode)
+        stopper.strict
+        and (stopper.monitor, stopper.mode) == (ranking.monitor, ranking.mode)
         and len(callbacks.of_kind(trainer, "EarlyStopping")) == 1
         and not stopper.min_delta
         and stopper.stopping_threshold is None

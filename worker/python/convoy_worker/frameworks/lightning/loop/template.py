@@ -98,6 +98,8 @@ class Template:
                 code=Code.UNSUPPORTED_FEATURE,
             )
         loaders.require_batches(found, loaders.TRAINING_HOOK)
+        # The copier then finds the dataset, shares it, and notices hooks that change it.
+        self.trainer.fit_loop._data_source.instance = found
         return found
 
     def read_validation_loaders(self) -> list[Any]:

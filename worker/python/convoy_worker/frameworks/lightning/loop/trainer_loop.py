@@ -28,6 +28,7 @@ from convoy_worker.frameworks.lightning.loop.state import LoopState
 from convoy_worker.frameworks.lightning.loop.strategy import mean_of_ranks, seeing_no_other_ranks
 from convoy_worker.frameworks.lightning.loop.template import replacing
 from convoy_worker.frameworks.lightning.loop.validation import Validation, merge_training_results
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.training.progress import Progress
@@ -72,6 +73,7 @@ class TrainerLoop:
             self.fit_loop.on_run_start()
         self.finish_resuming()
         self.strategy.gradients = Gradients(trainer)
+        self.optimizers = list(trainer.optimizers)
         # A signal could arrive at any time, and Convoy handles it itself.
         self.epoch_loop._broadcast_sigterm_tensor = lambda: None
         if Rank.world.size > 1:
@@ -105,6 +107,14 @@ class TrainerLoop:
 
     def step(self, state: LoopState, batches: list[Any], progress: Progress) -> dict[str, Any]:
         """Returns the loss and the logged values."""
+        if self.fit_loop._can_stop_early:
+            # If that is set, this is a check or a fork of a job that has stopped early.
+            self.trainer.should_stop = False
+        if self.fit_loop.done:
+            # A check tries a step after the last, for which schedules may have no value.
+            self.wants_to_stop = True
+            state.metrics = None
+            return {"loss": None}
         rank = Rank.current
         log = StepLog(self.script, self.trainer)
         self.step_number = progress.step
@@ -114,6 +124,13 @@ class TrainerLoop:
             ends_epoch = self.advance(batches, progress, log)
         finally:
             del StepLog.by_rank[rank]
+        if list(self.trainer.optimizers) != self.optimizers:
+            raise ScriptError(
+                "a hook replaces the Trainer's optimizers, so a new worker could not continue",
+                hint="return all of them from configure_optimizers(), and choose among them with "
+                "manual optimization, or change the parameter groups of one",
+                code=Code.UNSUPPORTED_FEATURE,
+            )
         state.metrics = self.validation.take_metrics(ends_epoch)
         self.trainer.lightning_module._metric_attributes = None
         loss = torch.stack(self.losses).mean() if self.losses else logged_loss(log.values)

@@ -87,7 +87,8 @@ class Validation:
             return None
         values = self.trainer._logger_connector._callback_metrics
         metrics = {}
-        for name in [*sorted(names or []), self.monitor]:
+        monitors = [self.monitor] if self.monitor else []
+        for name in sorted(names or []) + monitors:
             value = values.get(name)
             if isinstance(value, Tensor) and value.numel() == 1:
                 metrics[metric_name(name)] = float(value)
