@@ -1,298 +1,79 @@
-"""Runs a script that uses a Hugging Face `Trainer`.
+"""Runs a script with a Hugging Face `Trainer`, which `script.takeover` has stopped at `train()`.
 
-The Trainer's own training loop never runs. Instead, this module builds the functions that Convoy
-expects from a script, such as `model()`, `dataset()` and `loss()`, out of the Trainer's methods.
-`script.contract` lists those functions, and `script.takeover` has stopped the script at `train()`.
+This module supplies what both forms share: the data, the spec's settings and the model's files.
+`loss_form` and `step_form` add the functions that train, and `forms` says which a script needs.
 
-Convoy calls `loss` once for each *data shard* (micro-batch) of a step, and runs the backward pass
-and the optimizer itself. It also forms the batches, so the Trainer's loaders are never iterated:
-they supply only their datasets, collate functions and settings, and optionally the sampler.
+Convoy forms the batches, so the Trainer's training loader is never iterated: it supplies only its
+dataset, its collate function and its settings, and optionally the sampler.
 """
 
 import copy
-import math
-from collections.abc import Callable, Mapping
+import functools
 from pathlib import Path
-from types import MethodType
 from typing import Any
 
-import torch
 import transformers
-from accelerate.utils import convert_outputs_to_fp32
 from torch.utils import data
-from transformers.trainer_pt_utils import EvalLoopContainer
 
-from convoy_worker import patches
-from convoy_worker.frameworks.hugging_face.missing_loss import explaining_missing_loss
-from convoy_worker.frameworks.hugging_face.recipe import declare_recipe, metric_name
+from convoy_worker.frameworks.hugging_face import loss_form, step_form
+from convoy_worker.frameworks.hugging_face.forms import check_form, report_unsupported
+from convoy_worker.frameworks.hugging_face.recipe import declare_recipe, read_schedule
 from convoy_worker.frameworks.recipe import Recipe, sampler_of
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
-from convoy_worker.training.evaluation import BatchOutputs
-from convoy_worker.training.replica import AUTOCAST_TYPES
-
-# The value with which the Trainer pads outputs when it concatenates batches.
-PADDING = -100
 
 
 def adapt(script: Script, call: TrainerCall) -> None:
     """Adds the functions to `script`. `call` is its intercepted call of `Trainer.train()`."""
-    adapter = Adapter(script, call)
-    # The lambdas around `collate_fn` hide its optional arguments, which `Script.bind` would take
-    # for parameters of the script.
-    script.functions.update(
-        model=adapter.model,
-        dataset=lambda: adapter.train_loader.dataset,
-        collate=lambda samples: adapter.train_loader.collate_fn(samples),
-        loss=adapter.loss,
-        optimizer=adapter.optimizer,
-    )
-    if script.has_sampler:
-        script.functions["sampler"] = lambda _dataset: sampler_of(adapter.train_loader)
-    if call.trainer.eval_dataset is not None:
-        loader = call.trainer.get_eval_dataloader()
-        Recipe(script).check_validation_batch(call.trainer.args.per_device_eval_batch_size)
-        script.functions.update(
-            validation_dataset=lambda: loader.dataset,
-            validation_collate=lambda samples: loader.collate_fn(samples),
-        )
-        script.functions["evaluate"] = adapter.evaluate
-        script.summarize_outputs = adapter.compute_metrics if call.trainer.compute_metrics else None
-    script.save_model_files = adapter.save_model_files
-
-
-class Adapter:
-    def __init__(self, script: Script, call: TrainerCall) -> None:
-        check_supported(script, call)
-        self.script = script
-        self.trainer = call.trainer
-        self.ignored_keys = call.arguments.get("ignore_keys_for_eval")
-        # A worker has one GPU, however many the machine has. The Trainer has multiplied its batch
-        # size by the number of GPUs, so undo that too.
-        self.trainer.args._n_gpu = min(self.trainer.args.n_gpu, 1)
-        self.trainer._train_batch_size = self.trainer.args.per_device_train_batch_size
-        self.device_type: str = script.provided["device"].type
-        set_generation_options(self.trainer)
-        remove_collator_seed(self.trainer.data_collator)
-        self.train_loader = self.trainer.get_train_dataloader()
-        # Expose the collator as a global of the script, because Convoy searches the globals for
-        # random generators to seed.
-        vars(script.module)["data_collator()"] = self.train_loader.collate_fn
-        # `set_position` changes this in every step, which the reproducibility checks must ignore.
-        script.ignored_objects.append(self.trainer.state)
-        # What the script passes to `Trainer.log` during `loss`. The patch below fills it.
-        self.logged: dict[str, Any] = {}
-        patches.HUGGING_FACE_LOG.replace(
-            lambda _trainer, values, *_, **__: self.logged.update(values)
-        )
-        if isinstance(self.train_loader.dataset, data.IterableDataset):
-            raise ScriptError(
-                "the Trainer's train_dataset is streamed, but workers load samples by index",
-                hint="load it without streaming=True",
-                code=Code.UNSUPPORTED_FEATURE,
-            )
-        sampler = sampler_of(self.train_loader)
-        # Convoy's own shuffling replaces a plain shuffle. Any other order needs `python.sampler`.
-        is_plain_shuffle = (
-            isinstance(sampler, data.RandomSampler)
-            and len(sampler) == len(self.train_loader.dataset)
-            and not sampler.replacement
-        )
-        if not is_plain_shuffle:
-            need("python.sampler", True)
-            if not script.has_sampler:
-                script.warn(
-                    Code.CHANGED_TRAINING,
-                    f"the Trainer's {type(sampler).__name__} is not used",
-                    "to use it, set python.sampler = true",
-                )
-        declare_recipe(Recipe(script), self.trainer, self.train_loader)
-        if not isinstance(self.trainer.model, transformers.PreTrainedModel):
-            script.warn(
-                Code.UNSUPPORTED_FEATURE,
-                f"{type(self.trainer.model).__name__} is not a PreTrainedModel",
-                "load the trained weights with load_state_dict(), not from_pretrained()",
-            )
-
-    def model(self) -> Any:
-        model = self.trainer.model
-        # Older versions of the Trainer do this only in their loop.
-        if (
-            vars(self.trainer.args).get("gradient_checkpointing")
-            and not model.is_gradient_checkpointing
-        ):
-            model.gradient_checkpointing_enable(self.trainer.args.gradient_checkpointing_kwargs)
-        dtype = AUTOCAST_TYPES.get(self.script.training["precision"])
-        if dtype:
-            # Disable the cast cache: a weight that was cast in a pass without gradients would stay
-            # cached, without its gradient, for the whole data shard.
-            autocast = torch.autocast(self.device_type, dtype, cache_enabled=False)
-            wrap_forward(model, lambda forward: convert_outputs_to_fp32(autocast(forward)))
-        return model.train()
-
-    def in_full_precision(self) -> Any:
-        """Turns off the autocast that Convoy puts around `loss` and `evaluate`. As in the Trainer,
-        mixed precision applies only to the model's forward pass, which `model` has wrapped.
-        """
-        return torch.autocast(self.device_type, enabled=False)
-
-    def optimizer(self, model: Any, steps: int) -> tuple[Any, dict[str, Any]]:
-        trainer = self.trainer
-        trainer.state.max_steps = steps
-        trainer.create_optimizer_and_scheduler(steps)
-        # The scheduler is saved with the job's state, so don't report its changes when it is also
-        # reached through a global Trainer.
-        self.script.ignored_objects.append(trainer.lr_scheduler)
-        if callable(getattr(trainer.optimizer, "train", None)):
-            raise ScriptError(
-                f"{type(trainer.optimizer).__name__} is not supported because it changes the "
-                "weights for each evaluation",
-                hint="choose another --optim",
-                code=Code.UNSUPPORTED_FEATURE,
-            )
-        if type(trainer.lr_scheduler).__name__ == "GreedyLR":
-            raise ScriptError(
-                "Convoy does not support GreedyLR",
-                hint="choose another --lr_scheduler_type, such as reduce_lr_on_plateau",
-                code=Code.UNSUPPORTED_FEATURE,
-            )
-        if isinstance(trainer.lr_scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
-            return trainer.optimizer, {
-                "scheduler": trainer.lr_scheduler,
-                "monitor": metric_name(trainer.args.metric_for_best_model or "loss"),
-            }
-        return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "interval": "step"}
-
-    def set_position(self, steps: int) -> None:
-        """Updates the Trainer's progress, which a subclass may use to schedule its loss."""
-        steps_per_pass = math.ceil(
-            len(self.train_loader.dataset) / self.script.training["global_batch"]
-        )
-        self.trainer.state.global_step = steps
-        self.trainer.state.epoch = steps / steps_per_pass
-
-    def loss(self, model: Any, batch: Any, progress: Any) -> dict[str, Any]:
-        trainer = self.trainer
-        self.set_position(progress.step)
-        self.logged = {}
-        inputs = trainer._prepare_inputs(batch)
-        # Called only for `items`, the count by which the Trainer would divide the loss, or None.
-        _, items = trainer.get_batch_samples(iter([inputs]), 1, trainer.args.device)
-        # Convoy averages the losses of a step's data shards (micro-batches), where the Trainer may
-        # sum them. Scaling both the item count and the loss gives the Trainer's sum, whether or not
-        # the loss divides by that count. But the count is this shard's, not the whole step's, so a
-        # per-token loss is normalised within each shard.
-        scale = 1
-        if sums_accumulated_losses(trainer, items):
-            scale = trainer.args.gradient_accumulation_steps
-        scaled_items = None if items is None else items * scale
-        with (
-            self.in_full_precision(),
-            trainer.compute_loss_context_manager(),
-            explaining_missing_loss(trainer, inputs),
-        ):
-            loss = trainer.compute_loss(model, inputs, num_items_in_batch=scaled_items)
-        return self.logged | {"loss": loss * scale}
-
-    def evaluate(self, model: Any, batch: Any, progress: Any) -> Mapping[str, Any]:
-        # Evaluation follows the step, so it sees the step as completed.
-        self.set_position(progress.step + 1)
-        with self.in_full_precision():
-            return self.predict(model, batch)
-
-    def predict(self, model: Any, batch: Any) -> Mapping[str, Any]:
-        """Returns the batch's loss. `BatchOutputs` also carries its predictions and labels, which
-        Convoy gathers from all workers and passes to `compute_metrics` in the order of the samples.
-        """
-        trainer = self.trainer
-        # The third argument is `prediction_loss_only`.
-        loss, predictions, labels = trainer.prediction_step(
-            model, batch, trainer.compute_metrics is None, ignore_keys=self.ignored_keys
-        )
-        means = {} if loss is None else {"loss": loss}
-        if predictions is None or labels is None:
-            return means
-        if trainer.preprocess_logits_for_metrics:
-            predictions = trainer.preprocess_logits_for_metrics(predictions, labels)
-        return BatchOutputs(means, copy_to_host((predictions, labels)))
-
-    def compute_metrics(self, outputs: list[Any]) -> dict[str, Any]:
-        """Runs the script's `compute_metrics` on what `predict` kept from all batches."""
-        predictions = EvalLoopContainer(self.trainer.args.eval_do_concat_batches, PADDING)
-        labels = EvalLoopContainer(self.trainer.args.eval_do_concat_batches, PADDING)
-        for batch_predictions, batch_labels in outputs:
-            predictions.add(batch_predictions)
-            labels.add(batch_labels)
-        metrics = self.trainer.compute_metrics(
-            transformers.EvalPrediction(
-                predictions=predictions.get_arrays(), label_ids=labels.get_arrays()
-            )
-        )
-        if not isinstance(metrics, Mapping):
-            raise ScriptError(
-                f"compute_metrics must return a dict of numbers, not {type(metrics).__name__}"
-            )
-        numbers = {metric_name(name): value for name, value in metrics.items() if is_number(value)}
-        others = [name for name, value in metrics.items() if not is_number(value)]
-        if others:
-            self.script.warn(
-                Code.SCRIPT_CONTRACT,
-                "these results of compute_metrics are not scalars, so they are not recorded: "
-                f"{', '.join(others)}",
-            )
-        return numbers
-
-    def save_model_files(self, folder: Path) -> None:
-        """Saves the files that `from_pretrained` needs besides the weights."""
-        model = self.trainer.model
-        if isinstance(model, transformers.PreTrainedModel):
-            config = copy.deepcopy(model.config)
-            config.architectures = [type(model).__name__]
-            config.save_pretrained(folder)
-            if model.can_generate():
-                # Avoid `save_pretrained`, which raises an error for settings that `generate` only
-                # warns about.
-                model.generation_config.to_json_file(
-                    folder / transformers.utils.GENERATION_CONFIG_NAME
-                )
-        processor = self.trainer.processing_class
-        if processor is None:
-            processor = getattr(self.trainer.data_collator, "tokenizer", None)
-        if hasattr(processor, "save_pretrained"):
-            processor.save_pretrained(folder)
-
-
-def sums_accumulated_losses(trainer: Any, items: Any) -> bool:
-    """Whether the Trainer sums the micro-batch losses of a step instead of averaging them. It does
-    so if it expects each loss to be divided by the step's total number of `items`.
-    """
-    # Newer versions let a subclass state this. Otherwise, apply the Trainer's own rule.
-    stated = getattr(trainer, "loss_is_scaled_for_ga", None)
-    if stated is not None:
-        return stated
-    return trainer.compute_loss_func is not None or (
-        trainer.model_accepts_loss_kwargs and items is not None
-    )
-
-
-def wrap_forward(model: Any, decorate: Callable[[Any], Any]) -> None:
-    """Keeps `forward` a bound method, so that a copy of the model uses its own weights."""
-    if isinstance(model.forward, MethodType):
-        model.forward = MethodType(decorate(model.forward.__func__), model.forward.__self__)
+    check_form(script, call)
+    trainer = call.trainer
+    # A worker has one GPU, however many the machine has. The Trainer has multiplied its batch size
+    # by the number of GPUs, so undo that too.
+    trainer.args._n_gpu = min(trainer.args.n_gpu, 1)
+    trainer._train_batch_size = trainer.args.per_device_train_batch_size
+    remove_collator_seed(trainer.data_collator)
+    loader = trainer.get_train_dataloader()
+    adapt_data(script, loader)
+    schedule = read_schedule(call, loader)
+    declare_recipe(Recipe(script), trainer, loader, schedule)
+    report_unsupported(script, call)
+    if script.form == "step":
+        step_form.adapt(script, call, loader, schedule)
     else:
-        model.forward = decorate(model.forward)
+        loss_form.adapt(script, call, loader)
+    script.save_model_files = functools.partial(save_model_files, trainer)
 
 
-def set_generation_options(trainer: Any) -> None:
-    """Does the work of `Seq2SeqTrainer.evaluate`, which is not run."""
-    if isinstance(trainer, transformers.Seq2SeqTrainer):
-        options = {
-            "max_length": trainer.args.generation_max_length,
-            "num_beams": trainer.args.generation_num_beams,
-        }
-        trainer._gen_kwargs = {name: value for name, value in options.items() if value is not None}
+def adapt_data(script: Script, loader: Any) -> None:
+    # Expose the collator as a global of the script, because Convoy searches the globals for random
+    # generators to seed.
+    vars(script.module)["data_collator()"] = loader.collate_fn
+    if isinstance(loader.dataset, data.IterableDataset):
+        raise ScriptError(
+            "the Trainer's train_dataset is streamed, but workers load samples by index",
+            hint="load it without streaming=True",
+            code=Code.UNSUPPORTED_FEATURE,
+        )
+    script.functions["dataset"] = lambda: loader.dataset
+    sampler = sampler_of(loader)
+    if script.has_sampler:
+        script.functions["sampler"] = lambda _dataset: sampler
+    # Convoy's own shuffling replaces a plain shuffle. Any other order needs `python.sampler`.
+    is_plain_shuffle = (
+        isinstance(sampler, data.RandomSampler)
+        and len(sampler) == len(loader.dataset)
+        and not sampler.replacement
+    )
+    if not is_plain_shuffle:
+        need("python.sampler", True)
+        if not script.has_sampler:
+            script.warn(
+                Code.CHANGED_TRAINING,
+                f"the Trainer's {type(sampler).__name__} is not used",
+                "to use it, set python.sampler = true",
+            )
 
 
 def remove_collator_seed(collator: Any) -> None:
@@ -304,48 +85,19 @@ def remove_collator_seed(collator: Any) -> None:
         collator.generator = None
 
 
-def check_supported(script: Script, call: TrainerCall) -> None:
-    trainer = call.trainer
-    if script.has_ranks:
-        raise ScriptError(
-            "python.ranks is not supported with a Hugging Face Trainer",
-            hint='set python.ranks = false and python.form = "loss"',
-            code=Code.UNSUPPORTED_FEATURE,
-        )
-    if call.arguments.get("resume_from_checkpoint"):
-        raise ScriptError(
-            f"{call.line}: Convoy can't resume from the Trainer's own checkpoint "
-            f"{call.arguments['resume_from_checkpoint']}",
-            hint=[
-                "remove resume_from_checkpoint or choose an empty --output_dir",
-                "to start from the checkpoint's weights, load the model from that folder",
-            ],
-            code=Code.UNSUPPORTED_FEATURE,
-        )
-    if isinstance(trainer.eval_dataset, dict):
-        raise ScriptError(
-            "the Trainer has several evaluation sets, but Convoy supports only one",
-            hint="pass one of them as eval_dataset",
-            code=Code.UNSUPPORTED_FEATURE,
-        )
-    if trainer.args.batch_eval_metrics:
-        raise ScriptError(
-            "batch_eval_metrics is not supported, since each worker sees only some batches",
-            hint="turn it off, and compute metrics on all predictions at once",
-            code=Code.UNSUPPORTED_FEATURE,
-        )
-
-
-def copy_to_host(value: Any) -> Any:
-    """Copies nested tensors to the CPU, and turns mappings into dicts that workers can exchange."""
-    if isinstance(value, Mapping):
-        return {key: copy_to_host(item) for key, item in value.items()}
-    if isinstance(value, tuple):
-        return tuple(map(copy_to_host, value))
-    if isinstance(value, list):
-        return list(map(copy_to_host, value))
-    return value.to("cpu", copy=True) if isinstance(value, torch.Tensor) else value
-
-
-def is_number(value: Any) -> bool:
-    return isinstance(value, int | float) or getattr(value, "shape", None) in ((), (1,))
+def save_model_files(trainer: Any, folder: Path) -> None:
+    """Saves the files that `from_pretrained` needs besides the weights."""
+    model = trainer.model
+    if isinstance(model, transformers.PreTrainedModel):
+        config = copy.deepcopy(model.config)
+        config.architectures = [type(model).__name__]
+        config.save_pretrained(folder)
+        if model.can_generate():
+            # Avoid `save_pretrained`, which raises an error for settings that `generate` only
+            # warns about.
+            model.generation_config.to_json_file(folder / transformers.utils.GENERATION_CONFIG_NAME)
+    processor = trainer.processing_class
+    if processor is None:
+        processor = getattr(trainer.data_collator, "tokenizer", None)
+    if hasattr(processor, "save_pretrained"):
+        processor.save_pretrained(folder)

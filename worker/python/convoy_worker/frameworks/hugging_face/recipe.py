@@ -1,75 +1,97 @@
 """Reads the *recipe* of a Hugging Face `Trainer`: its batch size, training length, precision and
-similar settings. Each is declared as the job spec key that replaces it, and settings that Convoy
-ignores are listed in warnings. To *declare* a key is to record it for `convoy new`, and to warn if
-the job's spec differs; see `Recipe`.
+similar settings. Each is declared as the job spec key that replaces it. To *declare* a key is to
+record it for `convoy new`, and to warn if the job's spec differs; see `Recipe`.
 """
 
 import math
-from typing import Any
+from pathlib import Path
+from typing import Any, NamedTuple
 
 import transformers
 
-from convoy_worker.frameworks.recipe import Recipe, batch_count, class_names, sampler_of
-from convoy_worker.process.errors import Code
+from convoy_worker.frameworks.recipe import Recipe, batch_count, sampler_of
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
-
-# The TrainingArguments that have no effect in Convoy. Setting one causes a warning.
-UNUSED_ARGUMENTS = (
-    "auto_find_batch_size",
-    "bf16_full_eval",
-    "deepspeed",
-    "eval_delay",
-    "eval_on_start",
-    "fp16_full_eval",
-    "fsdp",
-    "include_for_metrics",
-    "push_to_hub",
-    "torch_compile",
-)
-# The methods of the Trainer that Convoy never calls. Overriding one causes a warning.
-UNUSED_METHODS = (
-    "training_step",
-    "evaluate",
-    "evaluation_loop",
-    "save_model",
-    "_maybe_log_save_evaluate",
-    "_save_checkpoint",
-)
-# Callbacks that only send the results to a tracker.
-TRACKING_CALLBACKS = ("MLflowCallback", "TensorBoardCallback", "WandbCallback")
-# Callbacks that Convoy's own features replace.
-REPLACED_CALLBACKS = (
-    "DefaultFlowCallback",
-    "EarlyStoppingCallback",
-    "NotebookProgressCallback",
-    "PrinterCallback",
-    "ProgressCallback",
-)
+from convoy_worker.script.script import Script
+from convoy_worker.script.takeover import TrainerCall
 
 
-def declare_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
-    arguments = trainer.args
-    accumulation = arguments.gradient_accumulation_steps
+class Schedule(NamedTuple):
+    """How the Trainer would train on its own. A *pass* is one of its epochs."""
+
+    batch_size: int
+    batches_per_pass: float
+    steps_per_pass: int
+    # The steps of the checkpoint that the Trainer resumes from, which `steps` includes.
+    first_step: int
+    steps: int
+    # The steps between evaluations, or None for once per pass.
+    evaluation_interval: int | None
+
+    def starts_between_evaluations(self) -> bool:
+        return self.first_step % (self.evaluation_interval or self.steps_per_pass) != 0
+
+
+def read_schedule(call: TrainerCall, loader: Any) -> Schedule:
+    arguments = call.trainer.args
     size = (
         getattr(loader.batch_sampler, "batch_size", None) or arguments.per_device_train_batch_size
     )
-    recipe.declare_batch(
-        size,
-        accumulation,
-        devices=1,
-        model=trainer.model,
-        may_split=sampler_of(loader) is not loader.batch_sampler,
-    )
-    recipe.declare_drop_last(getattr(loader.batch_sampler, "drop_last", False), size)
     # If the sampler has no length, assume that it takes each sample once.
     batches = batch_count(loader) or len(loader.dataset) / size
-    # A pass is one of the Trainer's epochs.
-    steps_per_pass = math.ceil(batches / accumulation)
+    steps_per_pass = math.ceil(batches / arguments.gradient_accumulation_steps)
     if arguments.max_steps > 0:
         steps = arguments.max_steps
     else:
         steps = math.ceil(arguments.num_train_epochs * steps_per_pass)
-    recipe.declare_length(steps, steps_per_pass, evaluation_interval(arguments, steps))
+    interval = evaluation_interval(arguments, steps)
+    return Schedule(size, batches, steps_per_pass, resumed_steps(call, steps), steps, interval)
+
+
+def evaluation_interval(arguments: Any, steps: int) -> int | None:
+    if arguments.eval_strategy != "steps":
+        return None
+    # A value below 1 is a fraction of all steps.
+    if arguments.eval_steps < 1:
+        return math.ceil(arguments.eval_steps * steps)
+    return int(arguments.eval_steps)
+
+
+def resumed_steps(call: TrainerCall, steps: int) -> int:
+    folder = call.arguments.get("resume_from_checkpoint")
+    if not folder:
+        return 0
+    file = Path(folder, transformers.trainer.TRAINER_STATE_NAME)
+    resumed: int = transformers.TrainerState.load_from_json(str(file)).global_step
+    if resumed >= steps:
+        raise ScriptError(
+            f"{call.line}: the Trainer resumes from {folder}, which has already trained {resumed} "
+            f"of {steps} steps",
+            hint=[
+                "to train again, move that folder away, or choose an empty --output_dir",
+                "to continue from it, raise num_train_epochs or max_steps",
+            ],
+        )
+    return resumed
+
+
+def evaluates(script: Script, trainer: Any) -> bool:
+    """Whether the job has validation metrics. Edition 1 ignores `eval_strategy="no"`."""
+    is_wanted = script.edition == 1 or trainer.args.eval_strategy != "no"
+    return is_wanted and trainer.eval_dataset is not None
+
+
+def declare_recipe(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule) -> None:
+    arguments = trainer.args
+    recipe.declare_batch(
+        schedule.batch_size,
+        arguments.gradient_accumulation_steps,
+        devices=1,
+        model=trainer.model,
+        may_split=sampler_of(loader) is not loader.batch_sampler,
+    )
+    recipe.declare_drop_last(drops_last(loader), schedule.batch_size)
+    declare_length(recipe, trainer, loader, schedule)
     # Only suggest the seed to `convoy new`, without a warning if the spec differs. The script's
     # seed still sets the initial weights, and the spec's sets the sample order and augmentation.
     need("training.seed", arguments.seed)
@@ -79,42 +101,58 @@ def declare_recipe(recipe: Recipe, trainer: Any, loader: Any) -> None:
     elif arguments.fp16:
         precision = "f16"
     recipe.declare_optional("training.precision", precision)
-    clips = arguments.max_grad_norm is not None and arguments.max_grad_norm > 0
-    recipe.declare_optional("python.clip_norm", arguments.max_grad_norm if clips else None)
-    if arguments.metric_for_best_model and trainer.eval_dataset is not None:
-        recipe.declare_ranking(
-            metric_name(arguments.metric_for_best_model), arguments.greater_is_better
+    # In the "step" form, the Trainer clips the gradients and runs its EarlyStoppingCallback.
+    if recipe.script.form == "loss":
+        clips = arguments.max_grad_norm is not None and arguments.max_grad_norm > 0
+        recipe.declare_optional("python.clip_norm", arguments.max_grad_norm if clips else None)
+    if arguments.metric_for_best_model and evaluates(recipe.script, trainer):
+        declare_best_model(recipe, arguments)
+    if recipe.script.form == "loss":
+        declare_patience(recipe, trainer.callback_handler.callbacks)
+
+
+def declare_length(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule) -> None:
+    script = recipe.script
+    steps = schedule.steps - schedule.first_step
+    interval = schedule.evaluation_interval
+    if script.edition > 1 and has_shorter_passes(script, trainer, loader, schedule):
+        # Count in steps, which keeps the Trainer's length and its learning rates.
+        recipe.declare("training.steps", steps)
+        recipe.declare("training.evaluate_every_steps", interval or schedule.steps_per_pass)
+    else:
+        recipe.declare_length(steps, schedule.steps_per_pass, interval)
+    if evaluates(script, trainer) and schedule.starts_between_evaluations():
+        script.refuse_unless_accepted(
+            "resume_from_checkpoint",
+            f"the checkpoint's step {schedule.first_step} is between two evaluations, and Convoy "
+            "counts the steps to each evaluation from there",
+            "or resume from a checkpoint that was saved at an evaluation",
         )
-    declare_callbacks(recipe, trainer.callback_handler.callbacks)
-    recipe.script.warn_of(
-        "these TrainingArguments have no effect",
-        [name for name in UNUSED_ARGUMENTS if getattr(arguments, name, None)],
-    )
-    is_seq2seq = isinstance(trainer, transformers.Seq2SeqTrainer)
-    base = transformers.Seq2SeqTrainer if is_seq2seq else transformers.Trainer
-    overridden = [
-        name
-        for name in UNUSED_METHODS
-        if getattr(type(trainer), name, None) is not getattr(base, name, None)
-    ]
-    recipe.script.warn_of(f"these methods of {type(trainer).__name__} are not run", overridden)
-    if arguments.load_best_model_at_end:
-        recipe.script.notes.append(
-            "load_best_model_at_end has no effect: use `convoy fetch --best` to get the best model"
-        )
 
 
-def evaluation_interval(arguments: Any, steps: int) -> int | None:
-    """The steps between evaluations, or None for once per epoch. `steps` is the total length."""
-    if arguments.eval_strategy != "steps":
-        return None
-    # A value below 1 is a fraction of all steps.
-    if arguments.eval_steps < 1:
-        return math.ceil(arguments.eval_steps * steps)
-    return int(arguments.eval_steps)
+def has_shorter_passes(script: Script, trainer: Any, loader: Any, schedule: Schedule) -> bool:
+    """Whether Convoy leaves out the last step of each pass, because that is not a full one."""
+    sampler = sampler_of(loader)
+    accumulation = trainer.args.gradient_accumulation_steps
+    if sampler is loader.batch_sampler or drops_last(loader):
+        return bool(schedule.batches_per_pass % accumulation)
+    has_full_steps = script.form == "loss" and (script.has_sampler or schedule.batch_size == 1)
+    samples = batch_count(sampler) or len(loader.dataset)
+    return has_full_steps and samples % (schedule.batch_size * accumulation) != 0
 
 
-def declare_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
+def drops_last(loader: Any) -> bool:
+    return getattr(loader.batch_sampler, "drop_last", False)
+
+
+def declare_best_model(recipe: Recipe, arguments: Any) -> None:
+    metric = metric_name(arguments.metric_for_best_model)
+    recipe.declare_ranking(metric, arguments.greater_is_better)
+    if recipe.script.edition > 1 and arguments.load_best_model_at_end:
+        recipe.declare("python.load_best", True)
+
+
+def declare_patience(recipe: Recipe, callbacks: list[Any]) -> None:
     stopper_type = transformers.EarlyStoppingCallback
     stoppers = [callback for callback in callbacks if isinstance(callback, stopper_type)]
     stopper = stoppers[0] if stoppers else None
@@ -125,15 +163,6 @@ def declare_callbacks(recipe: Recipe, callbacks: list[Any]) -> None:
         recipe.script.warn(
             Code.CHANGED_TRAINING, "early_stopping_threshold has no effect: any improvement counts"
         )
-    unused = [name for name in class_names(callbacks) if name not in REPLACED_CALLBACKS]
-    trackers = [name for name in unused if name in TRACKING_CALLBACKS]
-    others = [name for name in unused if name not in trackers]
-    recipe.script.warn_of("these callbacks are not run", others)
-    recipe.script.warn_of(
-        "Convoy logs to MLflow and W&B only with --track, and these callbacks are not run",
-        trackers,
-        code=Code.IGNORED_CODE,
-    )
 
 
 def metric_name(name: str) -> str:

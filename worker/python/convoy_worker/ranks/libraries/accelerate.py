@@ -29,7 +29,7 @@ from convoy_worker.ranks.libraries.variables import keep_per_rank
 
 SUPPORTED_TYPES = ("NO", "MULTI_CPU", "MULTI_GPU")
 OWN_ACCELERATOR_CURE = "create the Accelerator in setup(), and add it to the dict that it returns"
-# The environment variables from which Accelerate learns that there are other processes.
+# The environment variables from which Accelerate and scripts learn that there are other processes.
 WORLD_VARIABLES = ("LOCAL_RANK", "WORLD_SIZE")
 
 
@@ -77,6 +77,8 @@ class Accelerator:
 def hide_ranks() -> None:
     """Call this before importing a script whose Trainer runs on ranks."""
     Visibility.hides_ranks = True
+    for name in WORLD_VARIABLES:
+        os.environ.pop(name, None)
 
 
 @contextlib.contextmanager
@@ -136,21 +138,9 @@ def on_own_device(construct: Callable[..., None]) -> Callable[..., None]:
             has_cpu_ranks = Rank.world.device.type == "cpu" and Rank.world.size > 1
             if has_cpu_ranks and not editions.is_first_edition():
                 cpu = True
-            if Visibility.hides_ranks:
-                with without_world_variables():
-                    return construct(state, cpu, **options)
-        return construct(state, cpu, **options)
+        construct(state, cpu, **options)
 
     return construct_for_worker
-
-
-@contextlib.contextmanager
-def without_world_variables() -> Iterator[None]:
-    values = {name: os.environ.pop(name) for name in WORLD_VARIABLES if name in os.environ}
-    try:
-        yield
-    finally:
-        os.environ.update(values)
 
 
 def registering(construct: Callable[..., None]) -> Callable[..., None]:

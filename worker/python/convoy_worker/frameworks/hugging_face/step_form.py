@@ -1,0 +1,165 @@
+"""Runs the script of a Hugging Face `Trainer` in the "step" form, in which each rank has a copy of
+the Trainer. This module builds the ranks, and `loop` trains them.
+"""
+
+import contextlib
+import itertools
+import math
+from collections.abc import Iterator
+from typing import Any, NoReturn
+
+import transformers
+from accelerate.state import AcceleratorState
+from accelerate.utils import AutocastKwargs
+
+from convoy_worker.distributed.rank import Rank
+from convoy_worker.frameworks.batches import collate_in_batches
+from convoy_worker.frameworks.hugging_face.customization import running_callbacks, training_events
+from convoy_worker.frameworks.hugging_face.loop import Loop
+from convoy_worker.frameworks.hugging_face.recipe import Schedule, evaluates
+from convoy_worker.frameworks.hugging_face.split_evaluation import setting_attributes
+from convoy_worker.frameworks.hugging_face.trainer_state import copier_for, state_of
+from convoy_worker.frameworks.recipe import batch_count, class_names, sampler_of
+from convoy_worker.process.errors import Code
+from convoy_worker.script.attributes import Attributes
+from convoy_worker.script.script import Script
+from convoy_worker.script.seeding import Seeder
+from convoy_worker.script.takeover import TrainerCall
+
+# Accelerate's names for the values of `training.precision`.
+MIXED_PRECISIONS = {"bf16": "bf16", "f16": "fp16"}
+# The Trainer loads its validation batches within a step, where a worker must not fork.
+LOADER_ARGUMENTS = {
+    "dataloader_multiprocessing_context": None,
+    "dataloader_num_workers": 0,
+    "dataloader_persistent_workers": False,
+    "dataloader_pin_memory": False,
+    "dataloader_prefetch_factor": None,
+}
+
+
+def adapt(script: Script, call: TrainerCall, loader: Any, schedule: Schedule) -> None:
+    trainer = call.trainer
+    accumulation = trainer.args.gradient_accumulation_steps
+    script.functions.update(
+        setup=StepForm(script, call, schedule).setup,
+        step=lambda state, batches, progress: state["loop"].step(batches, progress),
+        collate=collate_in_batches(script, loader.collate_fn, accumulation),
+    )
+    sampler = sampler_of(loader)
+    if script.has_sampler and sampler is loader.batch_sampler and accumulation > 1:
+        script.functions["sampler"] = lambda _dataset: StepSampler(sampler, accumulation)
+    script.wants_to_stop = lambda state: state["loop"].stops_early()
+    if evaluates(script, trainer):
+        script.step_metrics = lambda state: state["record"].metrics
+        script.sample_metrics = lambda state: state["loop"].sample_metrics()
+        script.step_validation_samples = count_samples(trainer.eval_dataset)
+    savers = [
+        callback
+        for callback in running_callbacks(trainer)
+        if "on_save" in training_events(callback)
+    ]
+    script.warn_of(
+        "Convoy saves the checkpoints during training, so on_save() gets an empty folder in",
+        class_names(savers),
+        code=Code.IGNORED_CODE,
+    )
+
+
+class StepSampler:
+    """Joins the batches of a batch sampler that one step accumulates."""
+
+    def __init__(self, sampler: Any, accumulation: int) -> None:
+        # Convoy calls `set_epoch` of an attribute with this name.
+        self.sampler = sampler
+        self.accumulation = accumulation
+
+    def __len__(self) -> int:
+        return math.ceil(len(self.sampler) / self.accumulation)
+
+    def __iter__(self) -> Iterator[list[Any]]:
+        batches = iter(self.sampler)
+        while accumulated := list(itertools.islice(batches, self.accumulation)):
+            yield list(itertools.chain.from_iterable(accumulated))
+
+
+class Prepared(BaseException):
+    """Ends the Trainer's loop when it is about to train."""
+
+
+class StepForm:
+    def __init__(self, script: Script, call: TrainerCall, schedule: Schedule) -> None:
+        self.script = script
+        self.call = call
+        self.schedule = schedule
+        trainer = call.trainer
+        adjust_for_ranks(trainer, MIXED_PRECISIONS.get(script.training["precision"], "no"))
+        self.copier = copier_for(script, trainer)
+        # Steps load validation batches, so they also need the generators of the shared data.
+        roots = {
+            name: getattr(trainer, name)
+            for name in ("eval_dataset", "train_dataset", "data_collator")
+        }
+        self.seeder = Seeder(script.training["seed"])
+        self.seeder.find_generators(Attributes(roots, script.modules()))
+
+    def setup(self) -> dict[str, Any]:
+        """Returns the state of one rank."""
+        trainer = self.copier.copy()["trainer"]
+        trainer.create_accelerator_and_postprocess()
+        # The cache would keep a weight that was cast without gradients, or before the update.
+        trainer.accelerator.autocast_handler = AutocastKwargs(cache_enabled=False)
+        self.call.restore_generators()
+        self.prepare(trainer)
+        # Accelerate counts every rank as the first of its machine.
+        trainer.state.is_local_process_zero = Rank.current.index == 0
+        loop = Loop(self.script, trainer, self.schedule, self.seeder, self.call.arguments)
+        loop.begin_training()
+        state = state_of(self.copier, trainer)
+        loop.record = state["record"]
+        return state | {"loop": loop}
+
+    def prepare(self, trainer: Any) -> None:
+        """Runs the Trainer's own loop until `on_train_begin`. That creates the optimizer, the
+        scheduler and the `TrainerState`, and loads them from `resume_from_checkpoint`.
+        """
+
+        def interrupt(*_arguments: Any, **_options: Any) -> NoReturn:
+            raise Prepared
+
+        arguments = {"args": trainer.args, "batch_size": trainer._train_batch_size}
+        # The spec decides the length.
+        length = {"max_steps": self.schedule.first_step + self.script.steps}
+        with (
+            setting_attributes(trainer.args, length),
+            setting_attributes(trainer.callback_handler, {"on_train_begin": interrupt}),
+            contextlib.suppress(Prepared),
+        ):
+            transformers.Trainer._inner_training_loop(trainer, **self.call.arguments | arguments)
+
+
+def adjust_for_ranks(trainer: Any, precision: str) -> None:
+    """Changes the script's Trainer, before it is copied."""
+    trainer.callback_handler.callbacks = running_callbacks(trainer)
+    arguments = trainer.args
+    vars(arguments).update(LOADER_ARGUMENTS)
+    arguments.auto_find_batch_size = False
+    # `Loop` counts the tokens of all ranks, in a way that suits any `compute_loss`.
+    arguments.average_tokens_across_devices = False
+    # The spec decides the precision.
+    arguments.bf16 = precision == "bf16"
+    arguments.fp16 = precision == "fp16"
+    arguments.mixed_precision = precision
+    AcceleratorState._shared_state["_mixed_precision"] = precision
+    # The rest differs between processes, or is left from an evaluation before `train()`.
+    trainer._memory_tracker.skip_memory_metrics = True
+    vars(trainer).pop("model_preparation_time", None)
+    vars(trainer).pop("_eval_dataloaders", None)
+    trainer.callback_handler.eval_dataloader = None
+
+
+def count_samples(dataset: Any) -> int:
+    if isinstance(dataset, dict):
+        return sum(map(count_samples, dataset.values()))
+    # A streamed dataset has no length.
+    return batch_count(dataset) or 1

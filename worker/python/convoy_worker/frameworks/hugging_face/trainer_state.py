@@ -1,0 +1,104 @@
+"""Describes the state of a rank in the "step" form of a Hugging Face script. The rest of the script
+uses the same description to load a checkpoint into its own Trainer.
+"""
+
+import json
+from typing import Any
+
+from torch import Tensor
+
+from convoy_worker.frameworks.callback_state import CallbackState
+from convoy_worker.frameworks.copying import TrainerCopier
+from convoy_worker.frameworks.hugging_face.customization import running_callbacks
+from convoy_worker.script.script import Script
+from convoy_worker.tensors.packing import from_text, to_text
+
+# The history is saved after every step, so this limit keeps the cost of a step from growing.
+MAX_HISTORY_ENTRIES = 2000
+# `Record` saves the history. The others are set anew in each step, or depend on the process.
+IGNORED_ATTRIBUTES = [
+    "state.log_history",
+    "args.distributed_state",
+    "trainer.callback_handler.eval_dataloader",
+    "trainer.gather_function",
+]
+
+
+def copier_for(script: Script | None, trainer: Any) -> TrainerCopier:
+    originals = {"trainer": trainer, "model": trainer.model}
+    shared = [trainer.args.distributed_state, trainer.data_collator]
+    return TrainerCopier(script, originals, shared)
+
+
+def state_of(copier: TrainerCopier, trainer: Any) -> dict[str, Any]:
+    """Call this right after the Trainer's `on_train_begin`."""
+    parts = {"state": trainer.state, "control": trainer.control, "args": trainer.args}
+    return {
+        "model": trainer.model,
+        # Accelerate's wrapper has no state of its own.
+        "optimizers": [trainer.optimizer.optimizer],
+        "schedulers": [trainer.lr_scheduler],
+        "callbacks": CallbackState(
+            copier, trainer, running_callbacks(trainer), parts=parts, ignored=IGNORED_ATTRIBUTES
+        ),
+        "record": Record(trainer),
+    }
+
+
+class Record:
+    """What the loop remembers between steps, besides the Trainer's attributes."""
+
+    def __init__(self, trainer: Any) -> None:
+        self.trainer = trainer
+        # The metrics of the latest step, if it has evaluated.
+        self.metrics: dict[str, float] | None = None
+        self.has_evaluated = False
+        # The latest epoch for which `on_epoch_begin` has run.
+        self.started_epoch: int | None = None
+        # A copy of `log_history`, and the same as JSON. Most steps change neither.
+        self.history: list[Any] = []
+        self.encoded_history = from_text("[]")
+
+    def state_dict(self) -> dict[str, Any]:
+        history = self.trainer.state.log_history
+        if history != self.history:
+            self.set_history(from_text(json.dumps(thinned(history), default=to_plain)))
+        return {
+            "metrics": self.metrics,
+            "has_evaluated": self.has_evaluated,
+            "started_epoch": self.started_epoch,
+            "history": self.encoded_history,
+        }
+
+    def load_state_dict(self, state: dict[str, Any]) -> None:
+        self.metrics = state["metrics"]
+        self.has_evaluated = state["has_evaluated"]
+        self.started_epoch = state["started_epoch"]
+        self.set_history(state["history"])
+
+    def set_history(self, encoded: Tensor) -> None:
+        """Even a running rank takes its history from the JSON, and so equals a restored one."""
+        self.encoded_history = encoded
+        self.history = json.loads(to_text(encoded))
+        self.trainer.state.log_history[:] = map(dict, self.history)
+
+
+def thinned(history: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Drops every second entry from the older part of a long history. Evaluations go last."""
+    while len(history) > MAX_HISTORY_ENTRIES:
+        older = range(len(history) - MAX_HISTORY_ENTRIES // 4)
+        candidates = [index for index in older if not is_evaluation(history[index])]
+        if len(candidates) < len(older) // 4:
+            candidates = list(older)
+        dropped = set(candidates[1::2])
+        history = [entry for index, entry in enumerate(history) if index not in dropped]
+    return history
+
+
+def is_evaluation(entry: dict[str, Any]) -> bool:
+    return any(str(name).startswith("eval_") for name in entry)
+
+
+def to_plain(value: Any) -> Any:
+    """Converts a logged tensor or array. Other objects are listed by their type."""
+    return value.tolist() if hasattr(value, "tolist") else type(value).__name__

@@ -1,0 +1,282 @@
+"""The "step" form of a script with the Trainer of transformers, compared with that Trainer."""
+
+import importlib.util
+import json
+import runpy
+import sys
+from pathlib import Path
+
+import pytest
+import torch
+from convoy_worker.tensors.packing import unpack
+from support.forks import fork, wait_for
+from support.groups import Group
+from support.projects import assert_contains
+
+pytestmark = pytest.mark.usefixtures("transformers")
+
+EVENTS = Path("data/events")
+LANGUAGE_MODEL = """
+config = transformers.LlamaConfig(
+    vocab_size=VOCABULARY, hidden_size=8, intermediate_size=8, num_hidden_layers=1,
+    num_attention_heads=2, use_cache=False,
+)
+options.update(model=transformers.LlamaForCausalLM(config), callbacks=[Events()])
+"""
+
+
+def write(project, code="", shards=2, epochs=3, **arguments):
+    """`code` is the body of the script's `customize(options)`."""
+    body = "".join(f"    {line}\n" for line in [*code.splitlines(), "return"])
+    project.write("hugging_face_callbacks.py")
+    project.insert_before("def main():", f"def customize(options):\n{body}")
+    python = {"main": True, "edition": 2, "form": "step", "arguments": [json.dumps(arguments)]}
+    training = {"epochs": epochs, "global_batch": 8, "data_shards": shards}
+    return project.set(python=python, training=training)
+
+
+def take_events():
+    events = [json.loads(line) for line in EVENTS.read_text().splitlines()]
+    EVENTS.unlink()
+    return events
+
+
+def run_trainer(project):
+    """Runs the script without Convoy. Returns its events and its weights."""
+
+    def run():
+        sys.argv = ["train.py", *project.spec["python"]["arguments"]]
+        runpy.run_path("train.py", run_name="__main__")
+
+    assert wait_for(fork(run)) == 0
+    return take_events(), torch.load("data/weights.pt")
+
+
+def weights_of(group):
+    tensors = unpack(torch.from_numpy(group.workers[0].call("save")))
+    names = [name for name in tensors if name.startswith("model.")]
+    return {name.removeprefix("model."): tensors[name] for name in names}
+
+
+def assert_trains_as_its_trainer(project, steps=9):
+    expected_events, expected_weights = run_trainer(project)
+    group = Group(project)
+    for _ in range(steps):
+        assert not group.steps or not group.wants_to_stop()
+        group.step()
+    events = take_events()
+    assert [event[:2] for event in events] == [event[:2] for event in expected_events]
+    for (name, _, values), (_, _, expected) in zip(events, expected_events, strict=True):
+        # Older versions round the logged loss.
+        assert values == pytest.approx(expected, abs=2e-4), name
+    torch.testing.assert_close(weights_of(group), expected_weights, atol=1e-5, rtol=0)
+    return group
+
+
+def test_split_batches_give_the_weights_events_and_metrics_of_the_trainer(project):
+    group = assert_trains_as_its_trainer(write(project, include_num_input_tokens_seen=True))
+    assert set(group.step_metrics()) == {"loss", "accuracy", "by_position"}
+    assert not group.wants_to_stop()
+
+
+def test_batch_norm_moves_with_each_accumulated_batch_and_the_short_last_one(project):
+    code = 'options["model"].norm = nn.BatchNorm1d(4)\noptions["train_dataset"] = texts(22)'
+    # With Adam, rounding errors would decide the update of a bias that the norm cancels.
+    assert_trains_as_its_trainer(write(project, code, shards=1, optim="sgd"))
+
+
+def test_overrides_and_evaluations_that_callbacks_start_run_as_in_the_trainer(project):
+    code = """
+class Twice(OrderedTrainer):
+    calls = 0
+    def training_step(self, model, inputs, *rest):
+        self.calls += 1
+        return sum(super(Twice, self).training_step(model, inputs, *rest) for _ in range(2))
+    def evaluate(self, *arguments, **options):
+        self.log({"calls": self.calls})
+        return super().evaluate(*arguments, **options)
+    def __init__(self, **options):
+        super().__init__(**options)
+        self.add_callback(OnTrainingSet(self))
+class OnTrainingSet(transformers.TrainerCallback):
+    def __init__(self, trainer):
+        self.trainer = trainer
+    def on_step_end(self, args, state, control, **_):
+        control.should_evaluate |= state.global_step == 4
+    def on_epoch_end(self, args, state, control, **_):
+        earlier = copy.deepcopy(control)
+        self.trainer.evaluate(self.trainer.train_dataset, metric_key_prefix="train")
+        return earlier
+options.update(kind=Twice, eval_dataset={"a": texts(7), "b": texts(3)})
+"""
+    arguments = {"eval_on_start": True, "eval_delay": 2, "include_for_metrics": ["inputs", "loss"]}
+    group = assert_trains_as_its_trainer(write(project, code, **arguments))
+    assert {"a_loss", "b_accuracy"} <= set(group.step_metrics())
+
+
+def test_metrics_by_batch_and_a_plateau_scheduler_work_as_in_the_trainer(project):
+    code = """
+sums = []
+def add_up(prediction, compute_result):
+    sums.append(prediction.predictions.sum().item())
+    if compute_result:
+        total = sum(sums)
+        sums.clear()
+        return {"sum": total / 100}
+options["compute_metrics"] = add_up
+"""
+    plateau = {"lr_scheduler_type": "reduce_lr_on_plateau", "lr_scheduler_kwargs": {"patience": 0}}
+    ranking = {"metric_for_best_model": "loss", "greater_is_better": True}
+    plateau["lr_scheduler_kwargs"]["mode"] = "max"
+    write(project, code, batch_eval_metrics=True, **plateau, **ranking)
+    assert_trains_as_its_trainer(project)
+
+
+def test_early_stopping_with_a_threshold_ends_the_job_at_the_step_of_the_trainer(project):
+    code = 'options["callbacks"].insert(0, transformers.EarlyStoppingCallback(1, 100.0))'
+    write(project, code, metric_for_best_model="loss")
+    assert assert_trains_as_its_trainer(project, steps=6).wants_to_stop()
+
+
+def test_stop_that_only_the_first_rank_asks_for_ends_the_epoch_on_all(project):
+    code = """
+class Stop(transformers.TrainerCallback):
+    def on_step_end(self, args, state, control, **_):
+        control.should_training_stop = state.is_world_process_zero and state.global_step == 2
+options["callbacks"].insert(0, Stop())
+"""
+    group = assert_trains_as_its_trainer(write(project, code), steps=2)
+    assert group.wants_to_stop()
+    assert group.step_metrics()
+
+
+def test_job_continues_from_a_checkpoint_of_the_trainer(project):
+    code = 'options["callbacks"] = [Events()]'
+    run_trainer(write(project, code))
+    Path("data/out/checkpoint-3").rename("data/start")
+    write(project, code, epochs=2, resume_from_checkpoint="data/start")
+    assert "but the spec" not in assert_trains_as_its_trainer(project, steps=6).warnings()
+
+
+def test_spec_with_another_length_sets_the_schedule(project):
+    expected = run_trainer(write(project, num_train_epochs=2))[1]
+    group = Group(write(project, epochs=2)).train(6)
+    torch.testing.assert_close(weights_of(group), expected, atol=1e-5, rtol=0)
+
+
+def test_long_kill_at_any_all_reduce_of_a_step_that_evaluates_changes_nothing(project):
+    # Each step is an epoch, and callbacks and the model draw random numbers.
+    code = """
+class Noise(transformers.TrainerCallback):
+    def on_evaluate(self, args, state, control, model, **_):
+        model.head.bias.data += torch.randn(VOCABULARY) / 100
+options["model"].norm = nn.Sequential(nn.BatchNorm1d(4), nn.Dropout(0.1))
+options["train_dataset"] = texts(8)
+options["callbacks"].append(Noise())
+"""
+    write(project, code, epochs=100, num_train_epochs=100, logging_steps=3)
+    group = Group(project, workers=2).train(2)
+    for reduction in range(group.reductions):
+        group.step(kill_at=reduction)
+        if len(group.workers) == 1:
+            group.step()
+            group.add_worker()
+        group.step()
+    assert group.digest() == Group(project).train(group.steps).digest()
+
+
+def test_new_worker_continues_with_the_state_of_the_callbacks(project):
+    group = Group(write(project)).train(4)
+    group.add_worker()
+    assert group.train(5).digest() == Group(project).train(9).digest()
+
+
+def test_history_stays_short_and_keeps_its_evaluations_and_latest_entries():
+    from convoy_worker.frameworks.hugging_face.trainer_state import MAX_HISTORY_ENTRIES, thinned
+
+    history = [{"eval_loss" if step % 100 == 0 else "loss": step} for step in range(10_000)]
+    kept = thinned(history)
+    assert len(kept) <= MAX_HISTORY_ENTRIES
+    assert kept[-100:] == history[-100:]
+    assert sum("eval_loss" in entry for entry in kept) == 100
+
+
+def test_long_gradient_checkpointing_in_bf16_gives_the_results_of_the_trainer(project):
+    write(project, LANGUAGE_MODEL, shards=1, gradient_checkpointing=True, bf16=True)
+    assert_trains_as_its_trainer(project.set(training={"precision": "bf16"}))
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("peft"), reason="needs peft")
+def test_long_adapter_of_peft_gets_the_weights_of_the_trainer(project):
+    code = """
+import peft
+lora = peft.LoraConfig(r=2, target_modules=["q_proj"], task_type="CAUSAL_LM")
+options["model"] = peft.get_peft_model(options["model"], lora)
+"""
+    write(project, LANGUAGE_MODEL + code, gradient_checkpointing=True, optim="sgd")
+    assert_trains_as_its_trainer(project)
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("schedulefree"), reason="needs schedulefree")
+def test_schedule_free_optimizer_gets_the_weights_of_the_trainer(project):
+    code = 'options["callbacks"] = [Events()]'
+    write(project, code, optim="schedule_free_adamw", lr_scheduler_type="constant")
+    digest = assert_trains_as_its_trainer(project).digest()
+    group = Group(project).train(3)
+    group.add_worker()
+    assert group.train(6).digest() == digest
+
+
+def test_long_noise_of_neftune_is_the_same_on_any_worker(project):
+    plain = Group(write(project, LANGUAGE_MODEL)).train(3).digest()
+    write(project, LANGUAGE_MODEL, neftune_noise_alpha=5)
+    assert plain != Group(project).train(3).digest() == Group(project, workers=2).train(3).digest()
+
+
+def test_check_accepts_the_script_and_finds_its_metrics(project):
+    project = write(project, shards=2, load_best_model_at_end=True)
+    keys = project.choose("python.sampler", "python.load_best", "training.best_by")
+    assert keys == {"python.sampler": True, "python.load_best": True, "training.best_by": "loss"}
+    assert set(project.validate()["metrics"]) == {"loss", "accuracy", "by_position"}
+
+
+PLAIN = 'options["callbacks"] = [transformers.EarlyStoppingCallback(2)]\n'
+UNACCUMULATED = {"gradient_accumulation_steps": 1, "per_device_train_batch_size": 8}
+
+
+@pytest.mark.parametrize(
+    ("code", "arguments", "feature"),
+    [
+        ("", UNACCUMULATED, "Averaging, Events"),
+        (PLAIN, {}, "a per-token loss with gradient accumulation"),
+        (PLAIN + 'options["model"].norm = nn.BatchNorm1d(4)', {}, "BatchNorm with"),
+        (PLAIN, UNACCUMULATED | {"eval_on_start": True}, "eval_on_start"),
+        (PLAIN.replace("2", "2, 0.1"), UNACCUMULATED, "EarlyStoppingCallback"),
+        (PLAIN + "OrderedTrainer.training_step = print", UNACCUMULATED, "training_step()"),
+    ],
+)
+def test_loss_form_is_refused_where_it_would_lose_something(project, code, arguments, feature):
+    write(project, code, **arguments).set(python={"form": "loss"})
+    assert_contains(project.error(), feature, 'python.form = "step"')
+
+
+@pytest.mark.parametrize(("strategy", "samples"), [("epoch", 7), ("no", 0)])
+def test_plain_script_keeps_the_loss_form_and_its_evaluations(project, strategy, samples):
+    write(project, PLAIN, eval_strategy=strategy, **UNACCUMULATED).set(python={"form": "loss"})
+    # The script's own callbacks, which this test does not use, read the history.
+    Path("train.py").write_text(Path("train.py").read_text().replace("log_history", "unused"))
+    report = project.validate(["python.form"])
+    assert not report["needed_keys"]
+    assert report["validation_samples"] == samples
+
+
+def test_features_that_cannot_run_are_refused_by_name(project):
+    code = """
+class Skip(transformers.TrainerCallback):
+    def on_step_end(self, args, state, control, **_):
+        control.should_epoch_stop = True
+options["callbacks"].append(Skip())
+"""
+    write(project, code, fsdp="full_shard", auto_find_batch_size=True)
+    names = ["auto_find_batch_size", "fsdp", "should_epoch_stop"]
+    assert f"python.accept = {json.dumps(names)}" in project.validate()["refusal"]["hints"][0]
