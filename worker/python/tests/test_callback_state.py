@@ -141,6 +141,17 @@ class Callback(Hook):
         if trainer.step == 4:
             self.handle.remove()
 """
+CALLBACKS["shared memory"] = """
+class Callback(Hook):
+    def start(self, trainer):
+        self.initial = copy.deepcopy(model[3])
+        self.live = model[0].state_dict()
+    def after(self, trainer):
+        if trainer.step == 2:
+            model[3].weight.data = self.initial.weight.data
+            model[0].weight.data = model[0].weight.data.clone()
+        trainer.factor = 1 + (self.initial.weight.sum() + self.live['weight'].sum()).item() / 9
+"""
 CALLBACKS["variables"] = """
 import threading, weakref
 model[0] = nn.utils.weight_norm(model[0])
@@ -279,6 +290,16 @@ def test_long_callback_continues_on_new_workers_with_the_same_bits(project, name
 @pytest.mark.skipif(not importlib.util.find_spec("torchmetrics"), reason="needs torchmetrics")
 def test_long_metrics_of_a_callback_continue_on_new_workers(project, lightning):
     assert_new_workers_change_nothing(write(project, METRICS))
+
+
+@pytest.mark.parametrize("name", ["unfreezing", "pruning", "settings", "probe", "shared memory"])
+def test_long_rank_returns_to_a_state_before_the_change(project, name):
+    group = Group(write(project, CALLBACKS[name])).train(1)
+    early = group.workers[0].call("save")
+    expected = group.train(3).digest()
+    group.workers[0].call("load", early)
+    group.steps = 1
+    assert group.train(3).digest() == expected
 
 
 @pytest.mark.parametrize("phrase", REFUSED)

@@ -11,6 +11,7 @@ import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 import torch
@@ -89,7 +90,7 @@ class Rank:
         # This rank's copies of the globals that are part of its state.
         self.globals = Rank.world.globals.new_copies() if is_replica else {}
         # For a Trainer script, this rank's values of the variables that its hooks use, by name.
-        self.variables: dict[str, Any] | None = None
+        self.variables: SimpleNamespace | None = None
         # One for each Accelerator or Fabric that this rank's `setup()` has created.
         self.library_parts: list[LibraryPart] = []
         # The name of the collective of objects that is running, such as "gather_object".

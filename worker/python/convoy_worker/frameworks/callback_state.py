@@ -46,7 +46,7 @@ class CallbackState(Tracker):
         holds directly, and at the attributes in `ignored`, such as "trainer._loaders".
         """
         self.data_settings = copier.data_settings
-        own = {"trainer": trainer, "globals": copier.namespace}
+        own = {"trainer": trainer, "globals": Rank.current.variables}
         roots = name_callbacks(callbacks) | (parts or {}) | own
         library_objects = {
             f"trainer.{name}": value

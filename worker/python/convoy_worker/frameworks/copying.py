@@ -66,8 +66,7 @@ class TrainerCopier:
 
     def bind(self, values: dict[str, Any]) -> None:
         # As attributes, the values are saved one by one, and only if they change.
-        self.namespace = types.SimpleNamespace(**values)
-        Rank.current.variables = vars(self.namespace)
+        Rank.current.variables = types.SimpleNamespace(**values)
         self.variables.switch(Rank.current.variables)
 
 
@@ -139,8 +138,16 @@ class ObjectCopier:
         self.memo[id(holder)] = copied
         attributes, items = kinds.read(holder)
         attributes = {name: self.copy(value) for name, value in attributes.items()}
-        kinds.write(copied, Contents(attributes, list(map(self.copy, items))))
+        items = list(map(self.copy, items))
+        if isinstance(holder, dict):
+            items[::2] = map(self.copy_id, items[::2])
+        kinds.write(copied, Contents(attributes, items))
         return copied
+
+    def copy_id(self, key: Any) -> Any:
+        """A dict may be keyed by the ids of parameters or modules."""
+        is_id = type(key) is int and key in self.search.objects
+        return id(self.copy(self.search.objects[key])) if is_id else key
 
     def copy_function(self, function: types.FunctionType) -> Any:
         own = set(map(id, kinds.own_cells(function).values()))

@@ -50,9 +50,9 @@ class Variables:
         self.outside = {name: value for name, value in self.assigned.items() if value is not UNSET}
         self.bound = self.outside
 
-    def switch(self, values: dict[str, Any] | None) -> None:
-        """Assigns `values`, after storing what has been assigned since the previous call."""
-        values = self.outside if values is None else values
+    def switch(self, namespace: types.SimpleNamespace | None) -> None:
+        """Assigns its attributes, after storing what has been assigned since the previous call."""
+        values = self.outside if namespace is None else vars(namespace)
         for name, variable in self.listed.items():
             current = variable.read()
             if current is not self.assigned[name]:

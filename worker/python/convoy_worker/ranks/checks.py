@@ -86,6 +86,7 @@ class RankChecks(Checks):
         if self.is_trainer:
             # The first `setup()` may have added some.
             self.attributes.skipped_ids.update(map(id, replica.script.ignored_objects))
+            self.shared_at_start = self.attributes.snapshot()
         # The attributes before any check has run a step. Here `Snapshot` is a description of each
         # value by its path, not the stored state of `ranks.snapshot`.
         self.as_built = self.attribute_snapshot()
@@ -93,11 +94,10 @@ class RankChecks(Checks):
     def attribute_snapshot(self) -> Snapshot:
         """Also includes the modules and unsaved entries of rank 0, if this worker has built it."""
         local = self.ranks.built.get(0)
+        if self.is_trainer:
+            return self.trainer_snapshot(local)
         if not local:
             return self.attributes.snapshot()
-        if tracker := local.state.tracker:
-            # It saves or refuses all other changes in the rank's own objects.
-            return self.attributes.snapshot() | dict.fromkeys(tracker.unsaved_logs, "changed")
         modules = {
             prefix.removesuffix(".") or "model": module
             for prefix, module in local.state.modules.items()
@@ -117,6 +117,15 @@ class RankChecks(Checks):
         }
         # `Attributes` can't see all the changes that `UnsavedEntries` notices.
         return snapshot | {f"state.{name}": "changed" for name in sorted(local.unsaved.changed)}
+
+    def trainer_snapshot(self, local: LocalRank | None) -> Snapshot:
+        """Lists only changes, because the globals lead to the script's own Trainer, which is full
+        of addresses. The tracker saves or refuses all other changes in a rank's own objects.
+        """
+        shared = self.attributes.snapshot()
+        changed = differences(self.shared_at_start, shared)
+        logs = local.state.tracker.unsaved_logs if local and local.state.tracker else ()
+        return {path: shared.get(path, "") for path in changed} | dict.fromkeys(logs, "changed")
 
     def drift(self) -> Snapshot:
         # Ignore missing attributes (""), since a worker without rank 0 lacks those of that rank.

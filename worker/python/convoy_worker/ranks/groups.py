@@ -58,6 +58,8 @@ class ParameterGroups:
             groups += [dict(groups[0]) for _ in layout[len(groups) :]]
             for group, names in zip(groups, layout, strict=True):
                 group["params"] = [by_name[name] for name in names]
+            # `state_dict` fails on the moments of a parameter that is in no group.
+            getattr(self.optimizers[path], "state", {}).clear()
 
 
 def layout_of(optimizer: Any, names: dict[int, str]) -> list[list[str]]:

@@ -303,7 +303,9 @@ class RankState:
         self.groups.restore(stored_groups(state.shared), self.stable_members().parameters)
         assignments = []
         if self.tracker:
-            assignments = self.tracker.restore(private[TRACKED], Rank.world.device)
+            assignments = self.tracker.restore(
+                private[TRACKED], self.members().tensors, Rank.world.device
+            )
             # The modules may have other tensors now.
             current = self.describe()
         # `capture` puts the persistent buffers beside the encoded private part, not inside it.

@@ -4,12 +4,14 @@ list of its outputs, so those are joined into one vector for each type.
 
 import math
 import sys
+from collections.abc import Iterable
 from typing import Any
 
 import torch
 from torch import Tensor
 
 from convoy_worker.ranks.private_parts import LARGE_BYTES
+from convoy_worker.ranks.tracking.kinds import is_dense
 from convoy_worker.tensors.packing import Tensors
 
 # Starts the names of the vectors of single numbers, which may be wall-clock times.
@@ -47,6 +49,34 @@ class ArrayWriter:
         with torch.autocast("cpu", enabled=False):
             flatten = torch._utils._flatten_dense_tensors
             return self.separate | {name: flatten(parts) for name, parts in self.joined.items()}
+
+
+class MemoryOwners:
+    """Finds tensors that share their memory, as after `weight.data = backup.data`. Its *owner* is
+    one of the model's tensors if possible, or else the first of the originals.
+    """
+
+    def __init__(self, originals: Iterable[Any], members: list[Tensor]) -> None:
+        tensors = [*filter(is_dense, members), *filter(torch.is_tensor, originals)]
+        tensors.reverse()
+        self.by_address = dict(zip(map(Tensor.data_ptr, tensors), tensors, strict=True))
+
+    def other_owner(self, array: Any) -> Tensor | None:
+        """The owner of the memory, unless that is `array` itself, or differs in its layout."""
+        if not isinstance(array, Tensor):
+            return None
+        owner = self.by_address.get(array.data_ptr(), array)
+        return (
+            owner
+            if owner is not array and array.numel() and has_same_layout(owner, array)
+            else None
+        )
+
+
+def has_same_layout(first: Tensor, second: Tensor) -> bool:
+    if (first.dtype, first.shape) != (second.dtype, second.shape):
+        return False
+    return first.stride() == second.stride() or (first.is_contiguous() and second.is_contiguous())
 
 
 def is_row_major(tensor: Tensor) -> bool:

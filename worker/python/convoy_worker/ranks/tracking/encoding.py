@@ -10,7 +10,6 @@ the same bytes as one that kept running.
 
 import datetime
 import enum
-import functools
 import json
 import random
 import sys
@@ -23,7 +22,7 @@ from torch import Tensor, nn
 from torch.utils.hooks import RemovableHandle
 
 from convoy_worker.ranks.tracking import kinds, names
-from convoy_worker.ranks.tracking.arrays import ArrayWriter
+from convoy_worker.ranks.tracking.arrays import ArrayWriter, MemoryOwners, has_same_layout
 from convoy_worker.ranks.tracking.baseline import Baseline, hook_dicts_of, is_default_internal
 from convoy_worker.ranks.tracking.kinds import Kind
 from convoy_worker.script.fingerprints import is_numpy
@@ -42,7 +41,7 @@ class ObjectEncoder:
     def __init__(self, baseline: Baseline, members: list[Tensor]) -> None:
         """`members` are the model's present parameters and buffers, whose data is saved already."""
         self.baseline = baseline
-        self.members = members
+        self.owners = MemoryOwners(baseline.arrays.values(), members)
         self.member_ids = set(map(id, members))
         self.arrays = ArrayWriter()
         # The new objects, and the position of each among them by its id.
@@ -173,12 +172,6 @@ class ObjectEncoder:
     def encode_hook_key(self, key: int) -> list[Any]:
         return ["hook", self.hook_numbers.setdefault(key, len(self.hook_numbers))]
 
-    @functools.cached_property
-    def tensors_by_address(self) -> dict[int, Tensor]:
-        originals = [array for array in self.baseline.arrays.values() if isinstance(array, Tensor)]
-        tensors = [*originals, *filter(kinds.is_dense, self.members)]
-        return dict(zip(map(Tensor.data_ptr, tensors), tensors, strict=True))
-
     def encode_array(self, array: Any) -> list[Any]:
         if not isinstance(array, Tensor):
             if array.dtype.names:
@@ -202,7 +195,7 @@ class ObjectEncoder:
             return ["empty", self.encode(tensor.dtype), tensor.shape, strides, tensor.is_cpu]
         # The result of `weight.detach()` follows the later changes of the weight.
         address = tensor.data_ptr()
-        base = self.tensors_by_address.get(address)
+        base = self.owners.by_address.get(address)
         if base is not None and tensor.numel() and base.dtype == tensor.dtype:
             return ["view", self.encode(base), tensor.shape, tensor.stride()]
         first = self.new_by_address.setdefault(address, tensor)
@@ -246,12 +239,6 @@ class ObjectEncoder:
         contents = [tuple(kinds.read(cell).attributes.values()) for cell in new_cells]
         rest = (function.__defaults__, keywords, tuple(vars(function).items()), tuple(contents))
         return ["closure", module, code.co_name, codes.index(code), cells, self.encode(rest)]
-
-
-def has_same_layout(first: Tensor, second: Tensor) -> bool:
-    if (first.dtype, first.shape) != (second.dtype, second.shape):
-        return False
-    return first.stride() == second.stride() or (first.is_contiguous() and second.is_contiguous())
 
 
 def is_metric(module: nn.Module) -> bool:

@@ -21,7 +21,7 @@ from convoy_worker.ranks.originals import fill_tensor
 from convoy_worker.ranks.private_parts import LARGE_BYTES
 from convoy_worker.ranks.state_parts import has_own_state
 from convoy_worker.ranks.tracking import kinds
-from convoy_worker.ranks.tracking.arrays import read_array
+from convoy_worker.ranks.tracking.arrays import MemoryOwners, read_array
 from convoy_worker.ranks.tracking.baseline import Baseline, Node, Scope, are_same, is_same
 from convoy_worker.ranks.tracking.decoding import ObjectDecoder, require
 from convoy_worker.ranks.tracking.encoding import ObjectEncoder, Unstorable
@@ -37,6 +37,8 @@ OPAQUE_CURES = (
     "keep what changes in numbers, tensors or lists, such as an index instead of an iterator",
     "or create it in __init__() of a class with state_dict() and load_state_dict() that save it",
 )
+# Takes the place of the data of a tensor whose memory belongs to another.
+ALIAS = "alias"
 REGISTRIES = ("._parameters", "._buffers")
 HOOKS_OF = attrgetter("_backward_hooks")
 
@@ -208,8 +210,9 @@ class Tracker:
             is_held = id(array) in still_held or path in encoder.referenced
             if not is_held and all(holder in changes for holder in self.baseline.holders[path]):
                 continue
-            if path in self.saved_arrays or not self.is_as_initial(path):
-                described[path] = self.describe_array(encoder, array, path)
+            owner = encoder.owners.other_owner(array)
+            if owner is not None or path in self.saved_arrays or not self.is_as_initial(path):
+                described[path] = self.describe_array(encoder, array, owner, path)
         self.saved_arrays = described.keys()
         return described
 
@@ -224,19 +227,24 @@ class Tracker:
             return False
         return torch.equal(array, initial)
 
-    def describe_array(self, encoder: ObjectEncoder, array: Any, path: str) -> list[Any]:
-        location = encoder.arrays.add(array)
+    def describe_array(
+        self, encoder: ObjectEncoder, array: Any, owner: Tensor | None, path: str
+    ) -> list[Any]:
+        location = encoder.arrays.add(array) if owner is None else [ALIAS, encoder.encode(owner)]
         if not isinstance(array, Tensor) or not array.is_leaf:
             return [location]
         return [location, array.requires_grad, self.encode(encoder, array.grad, f"{path}.grad")]
 
-    def restore(self, described: dict[str, Any], device: torch.device) -> list[Assignment]:
+    def restore(
+        self, described: dict[str, Any], members: list[Tensor], device: torch.device
+    ) -> list[Assignment]:
         """The model's new tensors are left unfilled. Loading them may run the model's own code, so
         pass the result to `assign` after that.
         """
         changes, own_states, arrays = json.loads(described["objects"])
         decoder = ObjectDecoder(self.baseline, described["tensors"], self.groups(), device)
         # Fill the arrays first: that may replace their memory, of which new tensors may be views.
+        self.separate_aliases(arrays, members)
         self.restore_data(arrays, described["tensors"])
         saved = {}
         for path, (changed, removed, items) in changes.items():
@@ -248,9 +256,11 @@ class Tracker:
             saved[path] = Assignment(node, Contents(attributes, decoded))
         for path, state in own_states.items():
             decoder.decode_original(path).load_state_dict(decoder.decode(state))
-        for path, (_, *autograd) in arrays.items():
+        for path, (location, *autograd) in arrays.items():
+            tensor = require(self.baseline.arrays.get(path), path)
+            if location[0] == ALIAS:
+                tensor.data = decoder.decode(location[1]).detach()
             if autograd:
-                tensor = self.baseline.arrays[path]
                 tensor.requires_grad = autograd[0]
                 tensor.grad = decoder.decode(autograd[1])
         self.created = [new for new in decoder.new_objects if is_stepped(type(new))]
@@ -258,12 +268,24 @@ class Tracker:
         self.assign(assignments)
         return assignments
 
+    def separate_aliases(self, arrays: dict[str, Any], members: list[Tensor]) -> None:
+        """Gives its own memory to each original that shares some now, but not in `arrays`."""
+        owners = MemoryOwners(self.baseline.arrays.values(), members)
+        member_ids = set(map(id, members))
+        for path, array in self.baseline.arrays.items():
+            stays_alias = path in arrays and arrays[path][0][0] == ALIAS
+            if id(array) in member_ids or stays_alias:
+                continue
+            if owners.other_owner(array) is not None:
+                array.data = array.detach().clone()
+
     def restore_data(self, arrays: dict[str, Any], tensors: dict[str, Tensor]) -> None:
         for path, initial in self.initial_arrays.items():
             if path not in arrays and not self.is_as_initial(path):
                 fill(self.baseline.arrays[path], copy_of(initial))
         for path, (location, *_) in arrays.items():
-            fill(require(self.baseline.arrays.get(path), path), read_array(location, tensors))
+            if location[0] != ALIAS:
+                fill(require(self.baseline.arrays.get(path), path), read_array(location, tensors))
         self.saved_arrays = arrays.keys()
 
     def assign(self, assignments: list[Assignment]) -> None:
