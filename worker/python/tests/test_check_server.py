@@ -10,10 +10,11 @@ import pytest
 from convoy_worker.diagnostics import check_server, source_scan
 from convoy_worker.diagnostics.source_scan import Prologue, guess_main
 from convoy_worker.process.needed_keys import NEEDED
-from support.forks import exit_now, fork, wait_for
+from support.forks import fork, wait_for
 from support.projects import OUTPUT, REPORT, assert_contains, run_check
 
-RESTARTED = 43
+# The exit code that stands for a round in a new Python.
+IN_NEW_PYTHON = 43
 COUNTS_IMPORTS = "open('data/imports', 'a').write('x')"
 
 
@@ -35,7 +36,7 @@ def serve(project, *rounds):
     def run_server():
         own_end.close()
         os.dup2(server_end.fileno(), 0)
-        check_server.restart_with = lambda _flag: exit_now(RESTARTED)
+        check_server.run_in_new_python = lambda _flags: IN_NEW_PYTHON << 8
         run_check(["--serve", "--spec-file=data/spec.json", f"--report={REPORT}"])
 
     server = fork(run_server)
@@ -87,11 +88,11 @@ def test_forked_fresh_process_still_differs_where_a_new_one_would(project, value
         "import sys, types; sys.modules['shadowed'] = types.ModuleType('shadowed')",
     ],
 )
-def test_server_starts_again_without_a_library_that_a_fork_could_not_use(project, library):
+def test_round_gets_a_new_python_if_a_fork_could_not_use_a_library(project, library):
     install_slow_library(library)
     Path("shadowed.py").touch()
     project.tiny().insert_before("import random", "import slow")
-    assert serve(project) == [RESTARTED]
+    assert serve(project, "") == [IN_NEW_PYTHON, 0]
 
 
 @pytest.mark.parametrize(
@@ -127,6 +128,8 @@ def test_prologue_ends_at_what_might_change_an_import(project, source, statement
         ("def model(): ...\nif __name__ == '__main__': L.Trainer().fit(net)", False),
         ("from parts import *\nL.Trainer().fit(net)", False),
         ("L.Trainer(.fit(net)", False),
+        ("class Own(L.LightningCLI): ...\nif __name__ == '__main__': Own(Net)", True),
+        ("class Own(L.LightningCLI): ...\nOwn(Net)", True),
     ],
 )
 def test_main_is_guessed_only_for_a_clear_trainer_script(project, source, is_main):
@@ -184,3 +187,8 @@ def test_harmless_findings_about_known_libraries_are_not_reported(project):
     report = project.validate()
     assert report["warnings"] == []
     assert "evaluate_modules" not in str(report["notes"])
+
+
+def test_error_of_torch_in_setup_is_the_scripts(project):
+    error = project.linear("def setup(): torch.ones(2) @ torch.ones(3)").error()
+    assert "the script raised RuntimeError" in error and "bug" not in error, error

@@ -5,6 +5,9 @@ The *server* imports those libraries, and never runs the job's code. Its standar
 to `cli/src/script_check/server.rs`. Each line from there holds the flags of one *round* of the
 check. The server forks a process for the round, and then its fresh process if the first one hands
 over its results. It answers with the wait status of the last of them.
+
+If the libraries leave the server unfit for forking, as by initialising CUDA, each round gets a new
+Python instead.
 """
 
 import ctypes
@@ -26,6 +29,7 @@ from convoy_worker.process.lifecycle import (
     importing_torch,
     require_torch,
 )
+from convoy_worker.process.pins import without_redirection
 
 # Every check imports these. An optimizer imports the compiler, as does deterministic mode.
 TORCH_MODULES = ("convoy_worker.interface", "torch._dynamo", "torch._inductor.config")
@@ -36,26 +40,25 @@ CUDA_ERROR_NOT_INITIALIZED = 3
 PADDED_BYTES = range(1, 1024, 16)
 
 
-class Round:
-    """What the process of a round has from the server."""
-
-    # For `hand_over`. It is None if no server has forked this process.
+class Server:
+    can_fork = False
+    # In a fork: the socket through which `hand_over` reaches the server.
     connection: socket.socket | None = None
+    # In a fork: see `randomize_addresses`.
     padding: tuple[bytes, ...] = ()
+
+
+def preload(script: str, on_gpu: bool) -> None:
+    Server.can_fork = import_libraries(Path(script), on_gpu)
 
 
 def serve() -> list[str]:
     """Returns only in the processes that it forks, with their flags."""
     while line := read_request():
         flags = line.split()
-        status, results = fork_and_wait()
-        if status is not None and results is not None:
-            flags.append(f"--earlier-results={results}")
-            status, _ = fork_and_wait()
+        status = run_in_forks(flags) if Server.can_fork else run_in_new_python(flags)
         if status is None:
             return flags
-        if results is not None:
-            os.close(results)
         os.write(0, f"{status}\n".encode())
     os._exit(0)
 
@@ -66,10 +69,29 @@ def read_request() -> str:
         return requests.readline()
 
 
-def preload(script: str, on_gpu: bool) -> None:
-    """Imports the libraries. If a fork could not use them, starts the server again without them."""
-    if not import_libraries(Path(script), on_gpu):
-        restart_with("--no-preload")
+def run_in_forks(flags: list[str]) -> int | None:
+    """Returns the wait status in the server, and None in a fork. Adds the flag of a fresh one."""
+    status, results = fork_and_wait()
+    if results is None:
+        return status
+    flags.append(f"--earlier-results={results}")
+    status, _ = fork_and_wait()
+    if status is not None:
+        os.close(results)
+    return status
+
+
+def run_in_new_python(flags: list[str]) -> int:
+    """Returns the wait status. The process starts its fresh one by itself."""
+    words = [word for word in sys.orig_argv if word != "--serve"]
+    words[words.index("--parent-pid") + 1] = str(os.getpid())
+    child = os.posix_spawn(
+        sys.executable,
+        [*words, *flags],
+        without_redirection(START_ENVIRONMENT),
+        file_actions=[(os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0)],
+    )
+    return os.waitpid(child, 0)[1]
 
 
 def import_libraries(script: Path, on_gpu: bool) -> bool:
@@ -121,11 +143,6 @@ def is_cuda_initialized() -> bool:
     return status != CUDA_ERROR_NOT_INITIALIZED
 
 
-def restart_with(flag: str) -> NoReturn:
-    os.chdir(START_FOLDER)
-    os.execve(sys.executable, [*sys.orig_argv, flag], START_ENVIRONMENT)
-
-
 def fork_and_wait() -> tuple[int | None, int | None]:
     """Returns the child's wait status and the file that it has handed over, if any. The status is
     None in the child itself.
@@ -136,7 +153,7 @@ def fork_and_wait() -> tuple[int | None, int | None]:
     if child == 0:
         convoy_native.die_with_parent(server)
         server_end.close()
-        Round.connection = child_end
+        Server.connection = child_end
         with open(os.devnull, "rb") as nothing:
             os.dup2(nothing.fileno(), 0)
         randomize_addresses()
@@ -156,15 +173,17 @@ def randomize_addresses() -> None:
     script that depends on them, as through the order of a set of parameters.
     """
     counts = os.urandom(len(PADDED_BYTES))
-    Round.padding = tuple(
+    Server.padding = tuple(
         bytes(size) for size, count in zip(PADDED_BYTES, counts, strict=True) for _ in range(count)
     )
 
 
 def hand_over(results: int) -> NoReturn:
     """Ends this process, which frees its memory, and starts a fresh one with the file `results`."""
-    if Round.connection is None:
+    if Server.connection is None:
         os.set_inheritable(results, True)
-        restart_with(f"--earlier-results={results}")
-    socket.send_fds(Round.connection, [b"\0"], [results])
+        os.chdir(START_FOLDER)
+        words = [*sys.orig_argv, f"--earlier-results={results}"]
+        os.execve(sys.executable, words, START_ENVIRONMENT)
+    socket.send_fds(Server.connection, [b"\0"], [results])
     os._exit(0)

@@ -154,7 +154,9 @@ def guess_main(script: str) -> None:
         return
     if b"__main__" not in source:
         # Without that block, nothing may call the script's functions.
-        executed = [node for node in statements if not isinstance(node, DEFINITIONS)]
-        source = "\n".join(map(ast.unparse, executed)).encode()
+        for node in statements:
+            if isinstance(node, DEFINITIONS):
+                node.body = [ast.Pass()]
+        source = "\n".join(map(ast.unparse, statements)).encode()
     if has_trainer_call([source]):
         need("python.main", True)

@@ -104,6 +104,14 @@ def redirect_reads() -> None:
     )
 
 
+def without_redirection(environment: dict[str, str]) -> dict[str, str]:
+    """Undoes what `redirect_reads` has added, for a new worker that this one starts."""
+    original = dict(environment)
+    if original.pop(TABLE_VARIABLE, None):
+        original["LD_PRELOAD"] = original["LD_PRELOAD"].rpartition(" ")[0]
+    return original
+
+
 def memory_file(name: str, content: bytes) -> int:
     # Leave out MFD_CLOEXEC, so that the file stays open after the re-execution.
     descriptor = memfd_create(name, flags=0)

@@ -52,6 +52,9 @@ class JobLine(NamedTuple):
 
 def origin_of(error: BaseException) -> Origin:
     frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    # A function mode only passes on a call of torch.
+    while frames and frames[-1].f_code.co_name == "__torch_function__":
+        frames.pop()
     if not frames or not frames[-1].f_code.co_filename.startswith(CONVOY_FILE_PREFIX):
         return Origin.SCRIPT
     has_job_code = any(job_file(frame.f_code.co_filename) for frame in frames)

@@ -300,6 +300,10 @@ def has_trainer_call(sources: list[bytes]) -> bool:
     calls = {
         ast.unparse(node.func).rpartition(".")[2] for node in nodes if isinstance(node, ast.Call)
     }
+    # The call of a subclass, as of LightningCLI, counts as one of its bases.
+    for node in nodes:
+        if isinstance(node, ast.ClassDef) and node.name in calls:
+            calls.update(ast.unparse(base).rpartition(".")[2] for base in node.bases)
     has_trainer = any(b"Trainer" in source or b"LightningCLI" in source for source in sources)
     return has_trainer and any(
         package in packages and calls.intersection(names)
