@@ -1,6 +1,7 @@
 """The code of a Lightning script before and after its call of `fit()`."""
 
 import csv
+import importlib.util
 import json
 import shutil
 from pathlib import Path
@@ -107,6 +108,28 @@ def test_long_job_continues_from_the_scripts_own_checkpoint(project):
     fit = f"trainer.fit(model, data, ckpt_path={str(start)!r})"
     project.set(training={"epochs": 3})
     assert_like_plain_script(Job(project, script(fit=fit), "step"))
+    assert logged("rest", "valid_loss") == pytest.approx(logged("plain", "valid_loss"), abs=1e-5)
+
+
+def test_long_logger_gets_the_means_of_epochs_and_nothing_from_workers(project):
+    source = script(before_fit="trainer.logger.log_hyperparams({'a': 1}); trainer.logger.save()")
+    source = source.replace('"train_loss", loss', '"train_loss", loss, on_epoch=True')
+    source = source.replace('"log_every_n_steps": 2', '"log_every_n_steps": 3')
+    source = source.replace("lightning.pytorch", "pytorch_lightning")
+    assert_like_plain_script(Job(project, source, "step"))
+    for name in ("train_loss_step", "train_loss_epoch"):
+        assert logged("rest", name) == pytest.approx(logged("plain", name), abs=1e-5)
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("jsonargparse"), reason="LightningCLI needs it")
+def test_long_command_line_interface_saves_its_configuration_once(project):
+    fit = """
+from lightning.pytorch.cli import LightningCLI
+defaults = options | {"callbacks": callbacks, "logger": False, "devices": "auto"}
+cli = LightningCLI(Module, Data, seed_everything_default=1, trainer_defaults=defaults, args=["fit"])
+trainer, model, data = cli.trainer, cli.model, cli.datamodule"""
+    assert_like_plain_script(Job(project, script(fit=fit)))
+    assert Path("rest/config.yaml").exists()
 
 
 def test_checkpoints_that_the_job_has_not_kept_are_named(project):

@@ -1,4 +1,4 @@
-"""A Lightning script with code after `fit()`. Its validation loss is lowest before the last epoch."""
+"""A Lightning script with code after `fit()`. Its validation loss is lowest before the end."""
 
 import json
 from pathlib import Path

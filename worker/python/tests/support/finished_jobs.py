@@ -121,7 +121,7 @@ class Training:
         steps = training.get("steps", steps_per_pass * training["epochs"])
         replica.set_pass(steps_per_pass, [self.size])
         replica.build(steps_per_epoch, steps, 0, None)
-        replica.train_without_peers()
+        replica.has_peers = False
         rows = []
         evaluations = []
         for step in range(1, steps + 1):

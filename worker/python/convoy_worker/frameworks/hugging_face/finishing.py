@@ -8,8 +8,10 @@ import math
 from collections.abc import Callable
 from typing import Any
 
+import torch
 import transformers
 
+from convoy_worker.frameworks.hugging_face.trainer_state import copier_for, state_of
 from convoy_worker.frameworks.job_result import Checkpoint, JobResult, TrainedSteps, warn
 from convoy_worker.patches import finishing as patches
 from convoy_worker.script.takeover import TrainerCall, is_tracker
@@ -45,6 +47,9 @@ class Replay:
     def __init__(self, trainer: Any, result: JobResult) -> None:
         self.trainer = trainer
         self.result = result
+        self.copier = copier_for(None, trainer) if result.has_real_loop else None
+        if self.copier:
+            self.copier.use_originals()
         # The Trainer's step at the start of the job, which may have resumed from a checkpoint.
         self.first_step = 0
         # Loading a state resets the Trainer's `best_model_checkpoint`, so it is also kept here.
@@ -58,32 +63,49 @@ class Replay:
     def run(self, begin: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         """Replaces the event `on_train_begin`, and so returns the Trainer's `control`."""
         trainer = self.trainer
-        result = self.result
         trainer.state.num_train_epochs = self.epochs
+        # The sum of the losses since the latest log, which a state of the "step" form includes.
+        trainer._tr_loss = torch.zeros((), device=trainer.args.device)
         trainer.control = begin(*arguments, **options)
-        if result.has_real_loop:
-            from convoy_worker.frameworks.hugging_face.trainer_state import state_of
-
-            state = state_of(trainer)
-            for checkpoint in result.checkpoints:
-                result.load_state(checkpoint, state)
-                self.first_step = trainer.state.global_step - checkpoint.step
-                self.save()
-            state["progress"].add_unlogged_loss()
+        if self.copier:
+            self.replay_states(state_of(self.copier, trainer))
         else:
-            if not result.stopped_early:
-                trainer.state.max_steps = result.steps
-            history = self.rebuild_history()
-            for checkpoint in result.checkpoints:
-                self.load_parts(checkpoint, history)
-                self.save()
-            trainer._total_loss_scalar = mean_loss(result.training) * result.steps
-        result.is_loaded = True
+            self.replay_loss_form()
+        self.result.is_loaded = True
         self.warn_of_lost_best()
         self.send_history_to_trackers()
         # The loop would otherwise evaluate next. `finish_train` puts the value back.
         trainer.args.eval_on_start = False
         return trainer.control
+
+    def replay_states(self, state: dict[str, Any]) -> None:
+        trainer = self.trainer
+        for checkpoint in self.result.checkpoints:
+            self.result.load_state(checkpoint, state)
+            self.first_step = trainer.state.global_step - checkpoint.step
+            self.follow_length_of_job()
+            self.save()
+        trainer._total_loss_scalar += trainer._tr_loss.item()
+        trainer._tr_loss.zero_()
+
+    def replay_loss_form(self) -> None:
+        trainer = self.trainer
+        result = self.result
+        self.follow_length_of_job()
+        history = self.rebuild_history()
+        for checkpoint in result.checkpoints:
+            self.load_parts(checkpoint, history)
+            self.save()
+        # The Trainer leaves the model in the mode in which it has last used it.
+        trainer.model.train(result.steps not in result.evaluations)
+        trainer._total_loss_scalar = mean_loss(result.training) * result.steps
+
+    def follow_length_of_job(self) -> None:
+        """The spec may have another length than the script's arguments."""
+        if not self.result.stopped_early:
+            state = self.trainer.state
+            state.max_steps = self.first_step + self.result.steps
+            state.num_train_epochs = math.ceil(state.max_steps / self.steps_per_pass)
 
     def load_parts(self, checkpoint: Checkpoint, history: list[Entry]) -> None:
         trainer = self.trainer

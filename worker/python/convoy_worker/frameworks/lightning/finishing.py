@@ -269,25 +269,38 @@ class Replay:
 
     def log_history(self) -> None:
         trainer = self.trainer
-        rate_monitor = lightning_package(trainer.lightning_module).callbacks.LearningRateMonitor
-        logs_rate = any(isinstance(callback, rate_monitor) for callback in trainer.callbacks)
-        rows: list[tuple[int, dict[str, float]]] = []
-        last_logged = 0
-        for entry in self.result.training:
-            if 0 < trainer.log_every_n_steps <= entry.step - last_logged:
-                last_logged = entry.step
-                metrics = self.training_metrics(entry)
-                if logs_rate and trainer.optimizers:
-                    metrics[f"lr-{type(trainer.optimizers[0]).__name__}"] = entry.learning_rate
-                rows.append((entry.step, metrics))
-        rows += [(step, self.validation_metrics(step)) for step in self.result.evaluations]
-        rows.sort(key=lambda row: row[0])
+        rows = [(step, self.validation_metrics(step)) for step in self.result.evaluations]
+        rows = sorted(self.training_rows() + rows, key=lambda row: row[0])
+        # The job may have continued from a `ckpt_path`.
+        first_step = trainer.fit_loop.epoch_loop._batches_that_stepped - self.result.steps
         for logger in trainer.loggers:
             for step, metrics in rows:
-                # Lightning counts both from 0.
-                epoch = (step - 1) // self.steps_per_pass()
-                logger.log_metrics(metrics | {"epoch": epoch}, step=step - 1)
+                # Lightning counts steps and epochs from 0.
+                index = max(first_step, 0) + step - 1
+                logger.log_metrics(metrics | {"epoch": index // self.steps_per_pass()}, step=index)
             logger.save()
+
+    def training_rows(self) -> list[tuple[int, dict[str, float]]]:
+        """The training metrics that the Trainer would have sent to its loggers, with their steps."""
+        trainer = self.trainer
+        rate_monitor = lightning_package(trainer.lightning_module).callbacks.LearningRateMonitor
+        logs_rate = any(isinstance(callback, rate_monitor) for callback in trainer.callbacks)
+        rows = []
+        last_logged = 0
+        previous: dict[str, float] | None = None
+        for entry in self.result.training:
+            metrics = self.training_metrics(entry)
+            if logs_rate and trainer.optimizers:
+                metrics[f"lr-{type(trainer.optimizers[0]).__name__}"] = entry.learning_rate
+            if 0 < trainer.log_every_n_steps <= entry.step - last_logged:
+                last_logged = entry.step
+                rows.append((entry.step, metrics))
+            elif previous and metrics.keys() - previous.keys():
+                # Values that not every step has, such as an epoch's means, are always logged.
+                rare = {name: value for name, value in metrics.items() if name not in previous}
+                rows.append((entry.step, rare))
+            previous = metrics
+        return rows
 
 
 def set_counts(progress: Any, total: int, current: int) -> None:

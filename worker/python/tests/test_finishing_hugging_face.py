@@ -1,0 +1,136 @@
+"""The code of a Hugging Face script before and after its call of `train()`."""
+
+import importlib.util
+import json
+from pathlib import Path
+
+import pytest
+from support.finished_jobs import RETURNED_WEIGHTS, Job, assert_same_results, files_in
+from support.projects import assert_contains, read_script
+
+pytestmark = pytest.mark.usefixtures("transformers")
+
+COUNTER = """
+class Counter(transformers.TrainerCallback):
+    steps = 0
+
+    def on_step_end(self, *_, **__):
+        self.steps += 1
+
+    def on_train_end(self, *_, **__):
+        Path(f"ended-{self.steps}").touch(exist_ok=False)
+
+callbacks.append(Counter())"""
+TRACKER = """
+class Tracker(transformers.integrations.TensorBoardCallback):
+    def __init__(self):
+        self.tb_writer = None
+
+    def on_train_begin(self, *_, **__):
+        Path("run").touch(exist_ok=False)
+
+    def on_log(self, args, state, control, **_):
+        with open("tracked", "a") as file:
+            print(state.global_step, file=file)
+
+callbacks.append(Tracker())"""
+ADAPTER = """
+import peft
+lora = peft.LoraConfig(task_type="SEQ_CLS", r=2, target_modules=["query", "value"])
+model = peft.get_peft_model(model, lora)
+options |= {"save_total_limit": 1, "label_names": ["labels"]}"""
+
+
+def script(before_trainer="", before_train="", after_train=""):
+    source = read_script("hugging_face_to_finish.py")
+    source = source.replace("# before the Trainer", before_trainer)
+    return source.replace("# before train", before_train).replace("# after train", after_train)
+
+
+def job_of(project, source, form="loss", load_best=True):
+    return Job(project, source, form, clip_norm=1.0, load_best=load_best)
+
+
+def logged(folder, name):
+    history = json.loads(Path(folder, "out/trainer_state.json").read_text())["log_history"]
+    return [entry[name] for entry in history if name in entry]
+
+
+def assert_like_plain_script(job):
+    # The plain script must get the samples in their order too.
+    source = Path("train.py").read_text()
+    in_order = "transformers.Trainer._get_train_sampler = lambda *_: range(32)\n"
+    Path("train.py").write_text(source.replace("def samples", in_order + "def samples"))
+    job.run_plainly()
+    Path("train.py").write_text(source)
+    output = job.train().finish()
+    assert "warning: " not in output
+    assert files_in("worker") == []
+    assert files_in("rest") == files_in("plain")
+    assert not RETURNED_WEIGHTS.exists()
+    for name in ("step", "epoch", "loss", "eval_loss"):
+        assert logged("rest", name) == pytest.approx(logged("plain", name), abs=1e-5)
+    return assert_same_results()
+
+
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_rest_leaves_the_files_and_results_of_the_plain_script(project, form):
+    results = assert_like_plain_script(job_of(project, script(), form))
+    assert results["returned"] == pytest.approx(min(logged("rest", "eval_loss")))
+    assert results["returned"] < logged("rest", "eval_loss")[-1]
+    assert json.loads(Path("rest/out/train_results.json").read_text())["train_runtime"] == 100
+
+
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_final_weights_are_returned_unless_the_script_asks_for_the_best(project, form):
+    code = "options |= dict(load_best_model_at_end=False, save_strategy='steps')"
+    results = assert_like_plain_script(job_of(project, script(code), form, load_best=False))
+    assert results["returned"] == pytest.approx(logged("rest", "eval_loss")[-1])
+
+
+def test_long_stopped_job_ends_as_the_plain_script(project):
+    code = "callbacks.append(transformers.EarlyStoppingCallback(1))\n"
+    code += (
+        "options |= dict(eval_strategy='steps', save_strategy='steps', eval_steps=3, save_steps=3)"
+    )
+    project.set(training={"steps": 16, "evaluate_every_steps": 3, "epochs": 6})
+    results = assert_like_plain_script(job_of(project, script(code), "step"))
+    assert results["position"][0] < 16
+
+
+def test_callback_ends_training_with_its_state(project):
+    assert_like_plain_script(job_of(project, script(COUNTER), "step"))
+
+
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_tracker_gets_everything_once_including_an_evaluation_before_training(project, form):
+    assert_like_plain_script(job_of(project, script(TRACKER, "trainer.evaluate()"), form))
+    assert Path("rest/tracked").read_text() == Path("plain/tracked").read_text()
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("peft"), reason="PEFT is not installed")
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_long_adapter_is_saved(project, form):
+    assert_like_plain_script(job_of(project, script(ADAPTER), form))
+    assert "adapter_model.safetensors" in files_in("rest/out")
+
+
+def test_best_step_that_the_job_has_not_kept_is_not_taken_from_an_earlier_run(project):
+    job = job_of(project, script())
+    job.train().finish()
+    assert_contains(job.train(keep_best=0).finish(), "had the best loss, but the job has not kept")
+    results = json.loads(Path("rest/results.json").read_text())
+    assert results["best_folder"] == "out/checkpoint-16"
+    assert results["best_metric"] == logged("rest", "eval_loss")[-1]
+
+
+def test_workers_create_no_repository_and_need_no_deepspeed(project):
+    code = "options |= dict(push_to_hub=True, deepspeed='missing.json')\n"
+    code += "import huggingface_hub\nhuggingface_hub.constants.HF_HUB_OFFLINE = True"
+    exit_code, output = job_of(project, script(code)).start_worker()
+    assert exit_code == 0, output
+
+
+def test_search_is_refused_by_name(project):
+    job = job_of(project, script(before_train="trainer.hyperparameter_search()"))
+    assert_contains(job.start_worker()[1], "calls hyperparameter_search()", "convoy sweep")
