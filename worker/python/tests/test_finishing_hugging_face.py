@@ -68,8 +68,9 @@ def assert_like_plain_script(job):
     assert files_in("worker") == []
     assert files_in("rest") == files_in("plain")
     assert not RETURNED_WEIGHTS.exists()
+    # Older versions round the losses that they log.
     for name in ("step", "epoch", "loss", "eval_loss"):
-        assert logged("rest", name) == pytest.approx(logged("plain", name), abs=1e-5)
+        assert logged("rest", name) == pytest.approx(logged("plain", name), abs=1e-4)
     return assert_same_results()
 
 

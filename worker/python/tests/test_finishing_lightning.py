@@ -132,6 +132,13 @@ trainer, model, data = cli.trainer, cli.model, cli.datamodule"""
     assert Path("rest/config.yaml").exists()
 
 
+def test_stopper_knows_its_best_score_in_the_loss_form(project):
+    stopper = "callbacks.append(pl.callbacks.EarlyStopping('valid_loss', patience=9))"
+    check = "assert callbacks[1].best_score == checkpoint.best_model_score"
+    project.set(training={"patience": 9})
+    Job(project, script(stopper, after_fit=check)).train().finish()
+
+
 def test_checkpoints_that_the_job_has_not_kept_are_named(project):
     code = "callbacks.append(pl.callbacks.ModelCheckpoint('steps', every_n_train_steps=5))"
     output = Job(project, script(code)).train(keep_best=0).finish()

@@ -4,6 +4,7 @@ A `step` here is a number of completed steps, and an `epoch` is one of Convoy's 
 """
 
 import math
+import os
 import sys
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -72,6 +73,8 @@ class JobResult:
     def load_state(self, checkpoint: Checkpoint, state: dict[str, Any]) -> None:
         """For the "step" form. `state` is the dict that the adapter's `setup()` would return."""
         load_rank_zero(state, read_tensors(checkpoint.file))
+        # Activating a rank sets this, from which a script would conclude that it has a launcher.
+        os.environ.pop("RANK", None)
 
     @torch.no_grad()
     def load_parts(

@@ -1,6 +1,7 @@
 """A Lightning script with code after `fit()`. Its validation loss is lowest before the end."""
 
 import json
+import os
 from pathlib import Path
 
 import lightning.pytorch as pl
@@ -66,7 +67,7 @@ results = {
     "valid_loss": trainer.callback_metrics["valid_loss"].item(),
     "rate": trainer.optimizers[0].param_groups[0]["lr"],
     "split": data.splits[2].indices,
-    "has_group": torch.distributed.is_initialized(),
+    "has_group": torch.distributed.is_initialized() or "RANK" in os.environ,
     "final": trainer.test(model, data)[0]["test_mean"],
     "best": trainer.test(datamodule=data, ckpt_path="best")[0]["test_mean"],
     "best_name": Path(checkpoint.best_model_path).name,

@@ -75,6 +75,8 @@ class Replay:
         self.find_loss_name(list(trainer.callback_metrics))
         for callback in self.model_checkpoints():
             self.warn_of_lost_best(callback)
+        if not self.result.has_real_loop:
+            self.update_stoppers()
         self.log_history()
         loop.restarting = False
         loop.on_run_end()
@@ -267,6 +269,17 @@ class Replay:
                 "checkpoints.keep_best = 1",
             )
 
+    def update_stoppers(self) -> None:
+        """In the "loss" form, the job has stopped in their place. Scripts read their results."""
+        kind = lightning_package(self.trainer.lightning_module).callbacks.EarlyStopping
+        for stopper in filter(lambda callback: isinstance(callback, kind), self.trainer.callbacks):
+            for step in self.result.evaluations:
+                score = self.validation_metrics(step).get(stopper.monitor)
+                if score is not None:
+                    stopper._evaluate_stopping_criteria(torch.tensor(score))
+            if self.result.stopped_early:
+                stopper.stopped_epoch = self.trainer.current_epoch - 1
+
     def log_history(self) -> None:
         trainer = self.trainer
         rows = [(step, self.validation_metrics(step)) for step in self.result.evaluations]
@@ -281,7 +294,7 @@ class Replay:
             logger.save()
 
     def training_rows(self) -> list[tuple[int, dict[str, float]]]:
-        """The training metrics that the Trainer would have sent to its loggers, with their steps."""
+        """The training metrics that the Trainer would have logged, with their steps."""
         trainer = self.trainer
         rate_monitor = lightning_package(trainer.lightning_module).callbacks.LearningRateMonitor
         logs_rate = any(isinstance(callback, rate_monitor) for callback in trainer.callbacks)
