@@ -203,17 +203,20 @@ OPTIONS["callbacks"] += [Recorder()]"""
     ]
 
 
-@pytest.mark.parametrize("save_at", ["on_train_epoch_end", "on_validation_end"])
-def test_long_training_continues_from_ckpt_path(project, save_at):
+@pytest.mark.parametrize(
+    ("save_at", "code"),
+    [("on_train_epoch_end", "fine_tune_and_average()"), ("on_validation_end", "")],
+)
+def test_long_training_continues_from_ckpt_path(project, save_at, code):
     saving = f"""
 def save(trainer, module):
     if trainer.current_epoch == 1:
         trainer.save_checkpoint("data/start.ckpt")
 OPTIONS["callbacks"] += [callbacks.LambdaCallback({save_at}=save)]"""
-    write(project, f"fine_tune_and_average()\nOPTIONS['max_epochs'] = 4{saving}")
+    write(project, f"{code}\nOPTIONS['max_epochs'] = 4{saving}")
     run_own_trainer()
     resuming = "OPTIONS['max_epochs'] = 4\nARGUMENTS['ckpt_path'] = 'data/start.ckpt'"
-    write(project, f"fine_tune_and_average()\n{resuming}", epochs=2)
+    write(project, f"{code}\n{resuming}", epochs=2)
     group = train_with_new_workers(project, 10)
     assert "but the spec" not in group.warnings()
     assert_same_result(group, run_own_trainer())
@@ -283,7 +286,10 @@ def test_long_check_of_a_step_after_the_last_runs_no_hooks(project):
 
 
 def test_long_hook_that_replaces_the_optimizer_is_refused(project):
-    code = "Module.on_train_epoch_start = lambda self: self.trainer.strategy.setup_optimizers(None)"
+    code = """
+def on_train_epoch_start(self):
+    self.trainer.strategy.setup_optimizers(self.trainer)
+Module.on_train_epoch_start = on_train_epoch_start"""
     with pytest.raises(ScriptFailed, match="replaces the Trainer's optimizers"):
         Group(write(project, code)).train(1)
 
