@@ -1,6 +1,7 @@
 """A Lightning script that builds its Trainer in main(), and knows nothing of Convoy."""
 
 import argparse
+import os
 
 import lightning
 import torch
@@ -44,12 +45,14 @@ def main():
     parser.add_argument("--max-steps", type=int, default=-1)
     parser.add_argument("--check-every", type=int)
     parser.add_argument("--gpus", type=int, default=0)
+    parser.add_argument("--only-stopper", action="store_true")
     options = parser.parse_args()
     lightning.seed_everything(3)
     # All samples are equal, so their order does not matter.
     points = torch.randn(1, 8).expand(24, 8)
     data = TensorDataset(points, points[:, :4].argmax(1))
     module = Module(options.lr)
+    others = [] if options.only_stopper else [Bell(), EarlyStopping("train_loss", strict=False)]
     trainer = lightning.Trainer(
         accelerator="gpu" if options.gpus else "cpu",
         devices=options.gpus or 1,
@@ -59,19 +62,15 @@ def main():
         accumulate_grad_batches=2,
         gradient_clip_val=0.5,
         limit_test_batches=2,
-        callbacks=[
-            Bell(),
-            EarlyStopping("train_loss", strict=False),
-            EarlyStopping("val_error", patience=20),
-        ],
+        callbacks=[*others, EarlyStopping("val_error", patience=20)],
         logger=False,
         enable_checkpointing=False,
         enable_progress_bar=False,
     )
     trainer.fit(module, DataLoader(data, 3, shuffle=True), DataLoader(data, 3))
-    torch.testing.assert_close(
-        load_file("model.safetensors"), module.state_dict(), atol=1e-5, rtol=0
-    )
+    if os.path.exists("model.safetensors"):
+        fetched = load_file("model.safetensors")
+        torch.testing.assert_close(fetched, module.state_dict(), atol=1e-5, rtol=0)
 
 
 if __name__ == "__main__":

@@ -91,17 +91,17 @@ fn long_lightning_script_with_a_trainer_in_main_gets_the_weights_of_that_trainer
         "best_by = \"val_error\"",
         "best_is = \"lowest\"",
     ];
-    let by_steps = ["steps = 10", "evaluate_every_steps = 3"];
+    let by_steps = ["form = \"step\"", "steps = 10", "evaluate_every_steps = 2"];
     for (arguments, lines) in [
-        ("--lr 0.1", &by_epochs[..]),
-        ("--lr 0.1 --max-steps 10 --check-every 6", &by_steps),
+        ("--lr 0.1 --only-stopper", &by_epochs[..]),
+        ("--lr 0.1 --max-steps 10 --check-every 4", &by_steps),
     ] {
         let Some(job) = lightning_job() else {
             return;
         };
         write_spec(&job, arguments, lines);
-        let unused = ["Bell", "limit_test_batches"];
-        job.expect("run train.toml --workers 2", 0, &unused);
+        let text = job.expect("run train.toml --workers 2", 0, &[]);
+        assert!(!text.contains("but the spec"), "{text}");
         job.expect("fetch train-1 --out model.safetensors", 0, &[]);
         compare_with_trainer(&job, arguments);
     }

@@ -36,6 +36,9 @@ REFUSED = {
     "worker_init_fn": (
         "Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, worker_init_fn=print)"
     ),
+    "global_rank": """
+OPTIONS["devices"] = 2
+Module.train_dataloader = lambda self: DataLoader(samples(20, seed=self.global_rank), 4)""",
     "val_check_interval": f"OPTIONS.update(val_check_interval=2, callbacks=[{STOPPER}])",
 }
 # The code, and some of the keys that it implies in the "step" form.

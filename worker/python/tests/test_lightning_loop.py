@@ -66,8 +66,10 @@ CASES = {
     "fine-tuning and EMA on split batches": (NO_NORM + "fine_tune_and_average()", 2, 2),
     "SWA": ("OPTIONS['callbacks'] += [callbacks.StochasticWeightAveraging(0.01, 2)]", 1, 1),
     "pruning": (
-        "OPTIONS['callbacks'] += [callbacks.ModelPruning('l1_unstructured', amount=0.2, "
-        "use_lottery_ticket_hypothesis=False)]",
+        (
+            "OPTIONS['callbacks'] += [callbacks.ModelPruning('l1_unstructured', amount=0.2, "
+            "use_lottery_ticket_hypothesis=False)]"
+        ),
         1,
         1,
     ),
@@ -76,8 +78,10 @@ CASES = {
     "a plateau of a training metric": (NO_NORM + PLATEAU, 2, 1),
     "skipped batches": (SKIPPING, 1, 2),
     "clipping by value in bf16": (
-        "OPTIONS.update(gradient_clip_val=0.02, gradient_clip_algorithm='value', "
-        "precision='bf16-mixed')",
+        (
+            "OPTIONS.update(gradient_clip_val=0.02, gradient_clip_algorithm='value', "
+            "precision='bf16-mixed')"
+        ),
         1,
         1,
     ),
@@ -93,15 +97,19 @@ CASES = {
         1,
     ),
     "limits and several validation loaders": (
-        "OPTIONS.update(limit_train_batches=3, limit_val_batches=2, check_val_every_n_epoch=3)\n"
-        "ARGUMENTS['val_dataloaders'] = [DataLoader(samples(9, seed), 2) for seed in (1, 2)]",
+        (
+            "OPTIONS.update(limit_train_batches=3, limit_val_batches=2, check_val_every_n_epoch=3)\n"
+            "ARGUMENTS['val_dataloaders'] = [DataLoader(samples(9, seed), 2) for seed in (1, 2)]"
+        ),
         1,
         1,
     ),
     "a stop within an epoch": (STOP_IN_EPOCH, 1, 1),
     "early stopping after min_epochs": (
-        "OPTIONS.update(max_epochs=6, min_epochs=3)\n"
-        "OPTIONS['callbacks'] += [callbacks.EarlyStopping('val_loss', min_delta=9, patience=1)]",
+        (
+            "OPTIONS.update(max_epochs=6, min_epochs=3)\n"
+            "OPTIONS['callbacks'] += [callbacks.EarlyStopping('val_loss', min_delta=9, patience=1)]"
+        ),
         1,
         1,
     ),
@@ -214,12 +222,13 @@ def save(trainer, module):
         trainer.save_checkpoint("data/start.ckpt")
 OPTIONS["callbacks"] += [callbacks.LambdaCallback({save_at}=save)]"""
     write(project, f"{code}\nOPTIONS['max_epochs'] = 4{saving}")
-    run_own_trainer()
+    uninterrupted = run_own_trainer()
     resuming = "OPTIONS['max_epochs'] = 4\nARGUMENTS['ckpt_path'] = 'data/start.ckpt'"
     write(project, f"{code}\n{resuming}", epochs=2)
     group = train_with_new_workers(project, 10)
     assert "but the spec" not in group.warnings()
-    assert_same_result(group, run_own_trainer())
+    # A resumed Trainer leaves a backbone frozen that its callback had unfrozen.
+    assert_same_result(group, run_own_trainer() if code else uninterrupted)
 
 
 def test_long_training_continues_from_the_middle_of_an_epoch(project):
@@ -261,6 +270,20 @@ OPTIONS["callbacks"] += [callbacks.EarlyStopping("val_loss", patience=99)]
     assert group.digest() == Group(project).train(group.steps).digest()
     # As in DDP, each of several devices validates a part, and the parts are padded.
     assert group.step_metrics()["seen"] == (7 if devices == 1 else 8)
+
+
+@pytest.mark.parametrize("devices", [1, 2])
+def test_long_validation_loader_that_selects_by_rank_covers_all_samples(project, devices):
+    code = f"""
+def val_dataloader(self):
+    dataset = TensorDataset(torch.zeros(8, 4), torch.tensor([0, 1] * 4))
+    is_parallel = torch.distributed.is_initialized()
+    sampler = torch.utils.data.DistributedSampler(dataset, shuffle=False) if is_parallel else None
+    return DataLoader(dataset, 2, sampler=sampler)
+Module.val_dataloader = val_dataloader
+Module.validation_step = lambda self, batch, index: self.seen(batch[1].sum())
+OPTIONS["devices"] = {devices}"""
+    assert Group(write(project, code, shards=2)).train(5).step_metrics()["seen"] == 4
 
 
 def test_long_rank_that_skips_a_batch_stays_equal_to_the_others(project):

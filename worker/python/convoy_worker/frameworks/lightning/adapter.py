@@ -24,14 +24,17 @@ from torchmetrics import Metric, MetricCollection
 
 from convoy_worker import patches
 from convoy_worker.frameworks.lightning import hooks, loaders
-from convoy_worker.frameworks.lightning.choice import can_use_step_form, require_step_form
 from convoy_worker.frameworks.lightning.discovery import Builders, Discovery
 from convoy_worker.frameworks.lightning.hooks import as_list, call_step, overrides
 from convoy_worker.frameworks.lightning.loaders import TRAINING_HOOK, VALIDATION_HOOK, Split
 from convoy_worker.frameworks.lightning.logs import Logs
 from convoy_worker.frameworks.lightning.optimizers import parse_automatic
 from convoy_worker.frameworks.lightning.trainer import LoneStrategy, Trainer, rank_trainer
-from convoy_worker.frameworks.lightning.unsupported import explaining_missing_logger
+from convoy_worker.frameworks.lightning.unsupported import (
+    can_use_step_form,
+    explaining_missing_logger,
+    require_step_form,
+)
 from convoy_worker.frameworks.lightning.validation import (
     Records,
     end_validation,

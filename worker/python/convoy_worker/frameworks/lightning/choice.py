@@ -10,12 +10,12 @@ import inspect
 import re
 import textwrap
 from collections.abc import Iterator
-from typing import Any, NoReturn
+from typing import Any
 
 from convoy_worker.frameworks.lightning import callbacks, hooks
+from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
+from convoy_worker.frameworks.lightning.unsupported import require_step_form
 from convoy_worker.frameworks.recipe import has_batch_norm
-from convoy_worker.process.errors import Code, ScriptError
-from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 from convoy_worker.training.loss_form import uncompiled
@@ -46,25 +46,12 @@ STAND_IN_ATTRIBUTES = (
     "world_size",
 )
 TRAINER_USE = re.compile(
-    r"self\.(loggers?|all_gather|global_rank|local_rank|optimizers|lr_schedulers)"
+    r"self\.(loggers?|all_gather|optimizers|lr_schedulers)"
     rf"|self\.trainer\.(?!({'|'.join(STAND_IN_ATTRIBUTES)})$)\w+"
 )
+RANK_USE = re.compile(r"self\.(global|local)_rank")
 # The usual ways of updating a teacher or an average.
 WEIGHT_UPDATE = re.compile(r"update_momentum|.*\.(lerp_|data\.copy_|data\.mul_)")
-
-
-def can_use_step_form(script: Script) -> bool:
-    """Whether that form runs the real Trainer, which needs the script's own loaders."""
-    return script.follows_trainer and not script.has_data
-
-
-def require_step_form(reason: str) -> NoReturn:
-    need("python.form", "step")
-    raise ScriptError(
-        f'the "loss" form would not train as the script\'s Trainer does: {reason}',
-        hint='set python.form = "step", or write a new spec with `convoy new`',
-        code=Code.UNSUPPORTED_FEATURE,
-    )
 
 
 def check_loss_form(script: Script, call: TrainerCall) -> None:
@@ -78,7 +65,7 @@ def check_loss_form(script: Script, call: TrainerCall) -> None:
     for owner in [module, *data_modules]:
         name = type(owner).__name__
         reasons += [f"{name} has {hook}()" for hook in hooks.training_hooks_not_run(owner, "loss")]
-        reasons += source_reasons(owner, call.trainer.accumulate_grad_batches)
+        reasons += source_reasons(owner, call)
     if reasons:
         require_step_form(reasons[0])
 
@@ -87,7 +74,7 @@ def setting_reasons(call: TrainerCall, module: Any) -> Iterator[str]:
     trainer = call.trainer
     if not module.automatic_optimization:
         yield "the module uses manual optimization"
-    if call.arguments.get("ckpt_path") or trainer.ckpt_path:
+    if call.arguments.get("ckpt_path") or trainer._checkpoint_connector._user_managed:
         yield "fit() gets a ckpt_path"
     for name in LOOP_OPTIONS:
         if call.options.get(name, None) is not None:
@@ -136,12 +123,13 @@ def equals_patience(trainer: Any, stopper: Any) -> bool:
     )
 
 
-def source_reasons(owner: Any, accumulation: int) -> Iterator[str]:
+def source_reasons(owner: Any, call: TrainerCall) -> Iterator[str]:
+    has_several_devices = devices_per_node(call) * node_count(call) > 1
     for method in own_methods(owner):
         subject = f"{type(owner).__name__}.{method.name}()"
         for node in ast.walk(method):
             text = ast.unparse(node) if isinstance(node, ast.Attribute | ast.Name) else ""
-            if TRAINER_USE.fullmatch(text):
+            if TRAINER_USE.fullmatch(text) or (has_several_devices and RANK_USE.fullmatch(text)):
                 yield f"{subject} uses {text}"
             if WEIGHT_UPDATE.fullmatch(text) and method.name != "__init__":
                 yield f"{subject} changes weights"
@@ -150,7 +138,7 @@ def source_reasons(owner: Any, accumulation: int) -> Iterator[str]:
         if method.name == "training_step" and any(map(returns_none, ast.walk(method))):
             yield f"{subject} may return None"
         # The stand-in passes 0 in validation, and one index for all accumulated batches.
-        lacks_index = method.name == "training_step" and accumulation > 1
+        lacks_index = method.name == "training_step" and call.trainer.accumulate_grad_batches > 1
         if (lacks_index or method.name == "validation_step") and reads_batch_index(method):
             yield f"{subject} uses the batch's index"
 

@@ -6,11 +6,12 @@ Trainer of a script that calls `fit()`, and `choice` requires it wherever the ot
 """
 
 from convoy_worker.frameworks.lightning.adapter import Adapter
-from convoy_worker.frameworks.lightning.choice import can_use_step_form, check_loss_form
+from convoy_worker.frameworks.lightning.choice import check_loss_form
 from convoy_worker.frameworks.lightning.loop.adapter import LoopAdapter
 from convoy_worker.frameworks.lightning.main import MainAdapter
 from convoy_worker.frameworks.lightning.manual import ManualOptimization
 from convoy_worker.frameworks.lightning.refusals import refuse_unsupported_settings
+from convoy_worker.frameworks.lightning.unsupported import can_use_step_form
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.script import Script
 from convoy_worker.script.terms import LIGHTNING

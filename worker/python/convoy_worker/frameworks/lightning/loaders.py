@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 import torch
 from torch.utils import data
 
-from convoy_worker.frameworks.lightning.choice import can_use_step_form, require_step_form
 from convoy_worker.frameworks.lightning.hooks import as_list, overrides
+from convoy_worker.frameworks.lightning.unsupported import can_use_step_form, require_step_form
 from convoy_worker.frameworks.recipe import sampler_of
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need

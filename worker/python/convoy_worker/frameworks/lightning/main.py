@@ -16,10 +16,10 @@ from typing import Any
 from torch.utils import data
 
 from convoy_worker.frameworks.lightning.adapter import Adapter
-from convoy_worker.frameworks.lightning.choice import can_use_step_form, require_step_form
 from convoy_worker.frameworks.lightning.discovery import Builders
 from convoy_worker.frameworks.lightning.hooks import as_list, uncompiled_module
 from convoy_worker.frameworks.lightning.recipe import LightningRecipe, devices_per_node, node_count
+from convoy_worker.frameworks.lightning.unsupported import can_use_step_form, require_step_form
 from convoy_worker.frameworks.recipe import Recipe
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need

@@ -14,8 +14,8 @@ from typing import Any
 from torch.utils import data
 
 from convoy_worker.frameworks.lightning import callbacks
-from convoy_worker.frameworks.lightning.choice import can_use_step_form
 from convoy_worker.frameworks.lightning.hooks import lightning_package
+from convoy_worker.frameworks.lightning.unsupported import can_use_step_form
 from convoy_worker.frameworks.lightning.validation import metric_name
 from convoy_worker.frameworks.recipe import Recipe, batch_count, class_names
 from convoy_worker.process.errors import Code

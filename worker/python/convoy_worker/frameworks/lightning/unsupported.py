@@ -5,7 +5,23 @@ from collections.abc import Iterator
 from typing import NoReturn
 
 from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.needed_keys import need
 from convoy_worker.process.tracebacks import find_job_line
+from convoy_worker.script.script import Script
+
+
+def can_use_step_form(script: Script) -> bool:
+    """Whether that form runs the real Trainer, which needs the script's own loaders."""
+    return script.follows_trainer and not script.has_data
+
+
+def require_step_form(reason: str) -> NoReturn:
+    need("python.form", "step")
+    raise ScriptError(
+        f'the "loss" form would not train as the script\'s Trainer does: {reason}',
+        hint='set python.form = "step", or write a new spec with `convoy new`',
+        code=Code.UNSUPPORTED_FEATURE,
+    )
 
 
 class UnsupportedAttribute(ScriptError, AttributeError):

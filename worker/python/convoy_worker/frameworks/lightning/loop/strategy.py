@@ -58,6 +58,8 @@ class RankStrategy(ParallelStrategy):
         self.num_nodes = hardware.nodes
         self.is_distributed = hardware.is_distributed
         self.is_accumulating = False
+        # Tells the template, which is rank 0 to all, that a hook may have depended on the rank.
+        self.was_rank_read = False
         self.connect(trainer.lightning_module)
         trainer._accelerator_connector.strategy = self
 
@@ -71,7 +73,12 @@ class RankStrategy(ParallelStrategy):
 
     @property
     def global_rank(self) -> int:
+        self.was_rank_read = True
         return Rank.current.index if self.is_distributed else 0
+
+    @property
+    def is_global_zero(self) -> bool:
+        return Rank.current.index == 0 or not self.is_distributed
 
     @property
     def local_rank(self) -> int:
@@ -155,6 +162,10 @@ class RankStrategy(ParallelStrategy):
         if lockstep and 0 in lockstep.peers.ranks and Rank.world.size > 1:
             module = self.lightning_module
             broadcast_buffers(module, getattr(module, "_ddp_params_and_buffers_to_ignore", ()))
+
+    def as_script_expects(self) -> contextlib.AbstractContextManager[None]:
+        """For code that must see all data in a script for one device."""
+        return contextlib.nullcontext() if self.is_distributed else seeing_no_other_ranks()
 
     def barrier(self, name: str | None = None) -> None:
         """Does nothing, since ranks can't observe each other between collectives anyway."""

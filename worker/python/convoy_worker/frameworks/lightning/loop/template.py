@@ -36,9 +36,13 @@ class Template:
         own_strategy = trainer.strategy
         own_strategy.connect(self.module)
         self.attach_strategy(trainer, trainer.precision_plugin)
-        self.run_setup_hooks()
-        self.training_loader = self.read_training_loader()
-        self.validation_loaders = self.read_validation_loaders()
+        # Whether a hook that may have selected the training samples has read the rank.
+        self.depends_on_rank = False
+        with trainer.strategy.as_script_expects():
+            self.run_setup_hooks()
+            self.training_loader = self.read_training_loader()
+            self.check_use_of_rank()
+            self.validation_loaders = self.read_validation_loaders()
         # The copies must not share Convoy's strategy.
         trainer._accelerator_connector.strategy = own_strategy
         self.disable_checkpoint_callbacks()
@@ -79,7 +83,10 @@ class Template:
         @functools.wraps(hook)
         def run_seeded(*arguments: Any, **options: Any) -> Any:
             self.call.restore_generators()
-            return hook(*arguments, **options)
+            self.trainer.strategy.was_rank_read = False
+            result = hook(*arguments, **options)
+            self.depends_on_rank |= self.trainer.strategy.was_rank_read
+            return result
 
         return run_seeded
 
@@ -102,14 +109,26 @@ class Template:
         self.trainer.fit_loop._data_source.instance = found
         return found
 
+    def check_use_of_rank(self) -> None:
+        # Convoy divides the samples of a DistributedSampler itself.
+        is_divided = hasattr(self.training_loader.sampler, "num_replicas")
+        if self.hardware.is_distributed and self.depends_on_rank and not is_divided:
+            self.script.refuse_unless_accepted(
+                "global_rank",
+                "setup() or train_dataloader() reads the rank, but runs only once, as rank 0. If "
+                "it selects samples by rank, only rank 0's are used",
+                "give the loader the whole dataset, and test for rank 0 with is_global_zero",
+            )
+
     def read_validation_loaders(self) -> list[Any]:
-        """Also makes the copies use these, instead of calling `val_dataloader()` again."""
+        """The copies share these, except in a distributed script, whose hook may select by rank."""
         loop = self.trainer.fit_loop.epoch_loop.val_loop
         found = self.request_loaders(loop) if self.trainer.enable_validation else None
         if found is None:
             self.trainer.limit_val_batches = 0
             return []
-        loop._data_source.instance = found
+        if not self.hardware.is_distributed:
+            loop._data_source.instance = found
         combined_type = self.package.utilities.CombinedLoader
         combined = found if isinstance(found, combined_type) else combined_type(found)
         return list(combined.flattened)

@@ -65,7 +65,8 @@ class TrainerLoop:
         trainer._checkpoint_connector.restore_training_state()
         trainer._checkpoint_connector.resume_end()
         trainer.lightning_module.zero_grad()
-        self.epoch_loop.val_loop.setup_data()
+        self.schedule.template.call.restore_generators()
+        self.validation.open_loaders()
         run_alone(Task(Rank.current, self.seeder, self.check_sanity), lambda *_: None)
         self.fit_loop.setup_data()
         self.fit_loop.reset()
@@ -80,11 +81,7 @@ class TrainerLoop:
             self.epoch_loop._get_monitor_value = self.monitor_value
 
     def check_sanity(self) -> None:
-        alone = seeing_no_other_ranks()
-        with (
-            contextlib.nullcontext() if self.strategy.is_distributed else alone,
-            self.validation.without_processes(),
-        ):
+        with self.strategy.as_script_expects(), self.validation.without_processes():
             self.trainer._run_sanity_check()
 
     def finish_resuming(self) -> None:

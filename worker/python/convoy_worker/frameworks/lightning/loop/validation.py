@@ -9,7 +9,6 @@ from torch import Tensor
 
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning.loop.state import find_metrics, forget_validation
-from convoy_worker.frameworks.lightning.loop.strategy import seeing_no_other_ranks
 from convoy_worker.frameworks.lightning.loop.template import replacing
 from convoy_worker.frameworks.lightning.validation import REDUCTIONS, metric_name
 from convoy_worker.script.script import Script
@@ -31,6 +30,24 @@ class Validation:
         self.updated: list[Any] = []
         self.has_batches = False
 
+    def loaders(self) -> list[Any]:
+        combined = self.loop._combined_loader
+        return [] if combined is None else list(combined.flattened)
+
+    def open_loaders(self) -> None:
+        self.loop.setup_data()
+        own_part = (self.trainer.world_size, self.trainer.global_rank)
+        for loader in self.loaders():
+            sampler = getattr(loader, "sampler", None)
+            part = (getattr(sampler, "num_replicas", 1), getattr(sampler, "rank", 0))
+            if part not in (own_part, (1, 0)):
+                self.script.refuse_unless_accepted(
+                    "validation_sampler",
+                    f"the {type(sampler).__name__} of a validation loader was built for rank 0, so "
+                    "the metrics cover only that rank's samples",
+                    "remove the sampler, since the Trainer adds one where it is needed",
+                )
+
     def before_batch(self) -> None:
         if self.trainer.sanity_checking:
             return
@@ -46,8 +63,7 @@ class Validation:
         self.has_batches = False
         counts = [(metric, metric._update_count) for _, metric in find_metrics(self.trainer)]
         with contextlib.ExitStack() as stack:
-            if not self.trainer.strategy.is_distributed:
-                stack.enter_context(seeing_no_other_ranks())
+            stack.enter_context(self.trainer.strategy.as_script_expects())
             if is_short:
                 stack.enter_context(self.without_processes())
                 batches = [min(count, SAMPLED_BATCHES) for count in self.loop._max_batches]
@@ -63,9 +79,8 @@ class Validation:
     @contextlib.contextmanager
     def without_processes(self) -> Iterator[None]:
         """Starting a loader's processes takes longer than reading a few batches."""
-        combined = self.loop._combined_loader
         with contextlib.ExitStack() as stack:
-            for loader in [] if combined is None else combined.flattened:
+            for loader in self.loaders():
                 if getattr(loader, "num_workers", 0):
                     stack.enter_context(replacing(loader, "num_workers", 0))
                     stack.enter_context(replacing(loader, "timeout", 0))
