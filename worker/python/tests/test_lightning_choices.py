@@ -149,6 +149,11 @@ def test_length_and_batch_are_those_of_the_trainer(project, code):
     assert LENGTHS[code].items() <= needed().items()
 
 
+def test_step_form_leaves_the_precision_to_the_trainer(project):
+    load(project, "OPTIONS['precision'] = '16-mixed'", "step")
+    assert "precision" not in needed()
+
+
 @pytest.mark.parametrize("name", REFUSED)
 def test_setting_that_cannot_run_is_refused_by_name(project, name):
     assert list(load(project, REFUSED[name], "step").refusals.found) == [name]

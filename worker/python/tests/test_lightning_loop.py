@@ -98,7 +98,8 @@ CASES = {
     ),
     "limits and several validation loaders": (
         (
-            "OPTIONS.update(limit_train_batches=3, limit_val_batches=2, check_val_every_n_epoch=3)\n"
+            "OPTIONS.update(limit_train_batches=3, limit_val_batches=2)\n"
+            "OPTIONS['check_val_every_n_epoch'] = 3\n"
             "ARGUMENTS['val_dataloaders'] = [DataLoader(samples(9, seed), 2) for seed in (1, 2)]"
         ),
         1,
@@ -166,8 +167,7 @@ def assert_same_result(group, reference):
 def test_long_result_is_that_of_the_trainer(project, case):
     code, shards, accumulation = CASES[case]
     epochs = {"SWA": 4, "early stopping after min_epochs": 6}.get(case, 3)
-    precision = "bf16" if "bf16" in case else "f32"
-    write(project, code, shards, accumulation, epochs=epochs, precision=precision)
+    write(project, code, shards, accumulation, epochs=epochs)
     if "bf16" in case:
         # Rounding would magnify the differences of bitwise sums.
         project.set(training={"reproducibility": "fast"})
@@ -287,8 +287,15 @@ OPTIONS["devices"] = {devices}"""
 
 
 def test_long_rank_that_skips_a_batch_stays_equal_to_the_others(project):
-    write(project, SKIPPING + "OPTIONS['precision'] = '32'", shards=2, precision="f16")
-    assert Group(project, workers=2).train(10).digest() == Group(project).train(10).digest()
+    scaling = """
+plugins = pl.pytorch.plugins
+mixed = getattr(plugins, "MixedPrecision", None) or plugins.MixedPrecisionPlugin
+scaler = torch.amp.GradScaler("cpu", growth_interval=2)
+OPTIONS["plugins"] = [mixed("16-mixed", "cpu", scaler)]"""
+    write(project, SKIPPING + scaling, shards=2)
+    assert (
+        Group(project, workers=2).train(10).digest() == train_with_new_workers(project, 10).digest()
+    )
 
 
 def test_long_epoch_whose_last_step_is_skipped_still_ends(project):

@@ -9,7 +9,6 @@ or rolled back with that step.
 import os
 from typing import Any
 
-import torch
 from torch.utils import data
 
 from convoy_worker.distributed.rank import Rank
@@ -28,9 +27,6 @@ from convoy_worker.ranks.libraries.fabric import keep_default_dtype_per_rank
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 from convoy_worker.training.progress import Progress
-
-# Maps `training.precision` to the Trainer's.
-MIXED_PRECISIONS = {"bf16": "bf16-mixed", "f16": "16-mixed"}
 
 
 class LoopAdapter:
@@ -116,17 +112,12 @@ class LoopAdapter:
 
     def precision_plugin(self, trainer: Any) -> Any:
         """The Trainer's own, unless the spec asks for another precision."""
-        precision = MIXED_PRECISIONS.get(self.script.training["precision"])
-        if precision == MIXED_PRECISIONS.get(self.schedule.implied_precision() or ""):
+        if self.script.training["precision"] != "bf16" or self.schedule.has_mixed_bf16():
             return trainer.precision_plugin
         plugins = self.template.package.plugins
-        # Lightning 2.1.0 has only the older names.
-        if precision is None:
-            return (getattr(plugins, "Precision", None) or plugins.PrecisionPlugin)()
+        # Lightning 2.1.0 has only the older name.
         mixed = getattr(plugins, "MixedPrecision", None) or plugins.MixedPrecisionPlugin
-        device = Rank.world.device.type
-        scaler = torch.amp.GradScaler(device) if precision == "16-mixed" else None
-        return mixed(precision, device, scaler)
+        return mixed("bf16-mixed", Rank.world.device.type)
 
     def step(self, state: dict[str, Any], batches: list[Any], progress: Progress) -> Any:
         return state["driver"].step(state["loop"], batches, progress)

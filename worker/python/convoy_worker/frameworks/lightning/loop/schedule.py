@@ -133,13 +133,15 @@ class Schedule:
         drops_last = getattr(self.loader.batch_sampler, "drop_last", False)
         recipe.declare_drop_last(drops_last and self.draws_per_pass() is None, size)
         recipe.declare_length(self.steps, self.steps_per_pass, self.validation_interval())
-        recipe.declare_optional("training.precision", self.implied_precision())
+        # The Trainer applies its own precision, unless the spec asks for bf16.
+        if not self.has_mixed_bf16():
+            recipe.declare_optional("training.precision", None)
         # EarlyStopping runs as a callback.
         recipe.declare_optional("training.patience", None)
         callbacks.declare_ranking(recipe, self.trainer)
 
-    def implied_precision(self) -> str | None:
-        return PRECISIONS.get(str(self.template.call.options.get("precision")))
+    def has_mixed_bf16(self) -> bool:
+        return PRECISIONS.get(str(self.template.call.options.get("precision"))) == "bf16"
 
     def validation_interval(self) -> int | None:
         """The steps between validations. The job can only validate at a constant interval."""
