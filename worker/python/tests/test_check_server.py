@@ -192,3 +192,19 @@ def test_harmless_findings_about_known_libraries_are_not_reported(project):
 def test_error_of_torch_in_setup_is_the_scripts(project):
     error = project.linear("def setup(): torch.ones(2) @ torch.ones(3)").error()
     assert "the script raised RuntimeError" in error and "bug" not in error, error
+
+
+def test_check_removes_only_the_log_folders_that_it_has_created(project, lightning):
+    Path("logs/run/version_0").mkdir(parents=True)
+    project.tiny(
+        "import os, lightning",
+        "logger = lightning.pytorch.loggers.CSVLogger('logs', 'run')",
+        "os.makedirs(f'{logger.log_dir}/samples')",
+        "os.makedirs('data/download/version_1', exist_ok=True)",
+        # The tests' own exit skips the handlers.
+        "import atexit; from convoy_worker.process import lifecycle",
+        "lifecycle.exit_quickly = lambda code: (atexit._run_exitfuncs(), os._exit(code))",
+    )
+    assert serve(project, "") == [0, 0], OUTPUT.read_text()
+    assert os.listdir("logs/run") == ["version_0"]
+    assert Path("data/download/version_1").is_dir()

@@ -10,6 +10,7 @@ If the libraries leave the server unfit for forking, as by initialising CUDA, ea
 Python instead.
 """
 
+import atexit
 import ctypes
 import importlib
 import os
@@ -22,6 +23,7 @@ from typing import NoReturn
 
 import convoy_native
 
+from convoy_worker.diagnostics import log_folders
 from convoy_worker.diagnostics.source_scan import Prologue
 from convoy_worker.process.lifecycle import (
     START_ENVIRONMENT,
@@ -135,6 +137,8 @@ def run_prologue(script: Path) -> bool:
 
 def is_cuda_initialized() -> bool:
     """Whether any library has initialised the driver, which a fork then can't use."""
+    if sys.modules["torch"].cuda.is_initialized():
+        return True
     try:
         driver = ctypes.CDLL("libcuda.so.1")
     except OSError:
@@ -157,6 +161,8 @@ def fork_and_wait() -> tuple[int | None, int | None]:
         with open(os.devnull, "rb") as nothing:
             os.dup2(nothing.fileno(), 0)
         randomize_addresses()
+        log_folders.watch()
+        atexit.register(log_folders.remove)
         return None, None
     with server_end, child_end:
         _, status = os.waitpid(child, 0)
@@ -185,5 +191,6 @@ def hand_over(results: int) -> NoReturn:
         os.chdir(START_FOLDER)
         words = [*sys.orig_argv, f"--earlier-results={results}"]
         os.execve(sys.executable, words, START_ENVIRONMENT)
+    log_folders.remove()
     socket.send_fds(Server.connection, [b"\0"], [results])
     os._exit(0)
