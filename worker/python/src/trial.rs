@@ -39,9 +39,6 @@ pub(crate) struct TrialArguments {
     /// Fork for each line of standard input, which has the flags of a round.
     #[arg(long)]
     serve: bool,
-    /// With --serve, leave all imports to the forks.
-    #[arg(long, hide = true)]
-    no_preload: bool,
     /// Exit when the process with this pid dies.
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
@@ -121,14 +118,12 @@ fn start_watchdog(arguments: &TrialArguments) -> anyhow::Result<Watchdog> {
 
 /// Returns only in the processes that the server forks.
 fn serve(arguments: &TrialArguments) -> anyhow::Result<Round> {
-    if !arguments.no_preload {
-        let spec = convoy_runtime::read_spec(&arguments.spec_file)?;
-        stacks::install(&spec)?;
-        let python = spec.python.context("the spec has no [python] section")?;
-        let watchdog = start_watchdog(arguments)?;
-        calls::preload(python.script.as_os_str(), arguments.gpu)?;
-        watchdog.stop();
-    }
+    let spec = convoy_runtime::read_spec(&arguments.spec_file)?;
+    stacks::install(&spec)?;
+    let python = spec.python.context("the spec has no [python] section")?;
+    let watchdog = start_watchdog(arguments)?;
+    calls::preload(python.script.as_os_str(), arguments.gpu)?;
+    watchdog.stop();
     let words = ["check".to_owned()].into_iter().chain(calls::serve()?);
     Ok(Round::try_parse_from(words)?)
 }
