@@ -24,7 +24,7 @@ from convoy_worker.process.job_code import Job, calling_line
 from convoy_worker.process.tracebacks import CONVOY_FILE_PREFIX
 from convoy_worker.script.importing import create_module
 from convoy_worker.script.seeding import Seeder
-from convoy_worker.script.takeover import Interception, TrainerCall
+from convoy_worker.script.takeover import Interception, TrainerCall, reusing_unlogged_version
 
 EXISTING_FILES_CURE = (
     "if the script skips training or stops when its output exists, move the files of the earlier "
@@ -40,6 +40,7 @@ class Finisher(Interception):
     def patch(self, module: str) -> None:
         self.patch_training(module)
         self.patch_hardware(module)
+        self.apply(patches.LIGHTNING_LOG_VERSION, reusing_unlogged_version, module)
         self.apply(patches.LIGHTNING_RATE_FINDER, self.tuning, module)
 
     def train(self, call: TrainerCall, original: Callable[..., Any]) -> Any:

@@ -3,6 +3,7 @@
 import csv
 import importlib.util
 import json
+import os
 import shutil
 from pathlib import Path
 
@@ -137,6 +138,17 @@ def test_stopper_knows_its_best_score_in_the_loss_form(project):
     check = "assert callbacks[1].best_score == checkpoint.best_model_score"
     project.set(training={"patience": 9})
     Job(project, script(stopper, after_fit=check)).train().finish()
+
+
+def test_workers_and_the_rest_share_a_log_folder_that_the_script_creates(project):
+    code = "Path(trainer.logger.log_dir, 'samples').mkdir(parents=True, exist_ok=True)"
+    source = script(before_fit=code).replace('"logs"', repr(str(Path("logs").absolute())))
+    job = Job(project, source)
+    job.start_worker()
+    job.train().finish()
+    assert os.listdir("logs/lightning_logs") == ["version_0"]
+    job.finish()
+    assert sorted(os.listdir("logs/lightning_logs")) == ["version_0", "version_1"]
 
 
 def test_checkpoints_that_the_job_has_not_kept_are_named(project):

@@ -115,10 +115,17 @@ LIGHTNING_BATCH_FINDER = Patch(
     LIGHTNING_TUNERS,
     ("Tuner.scale_batch_size",),
 )
+LOGGER_MODULES = ("lightning.pytorch.loggers", "pytorch_lightning.loggers")
+LIGHTNING_LOG_VERSION = Patch(
+    versions.LIGHTNING,
+    "All workers and the rest of the script must use one folder, even if the script creates it.",
+    LOGGER_MODULES,
+    ("CSVLogger._get_next_version", "TensorBoardLogger._get_next_version"),
+)
 LIGHTNING_LOGGERS = Patch(
     versions.LIGHTNING,
     "Returns a mock in a worker, which would otherwise start a run or a log folder of its own.",
-    ("lightning.pytorch.loggers", "pytorch_lightning.loggers"),
+    LOGGER_MODULES,
     (
         "CometLogger.experiment",
         "CSVLogger.experiment",

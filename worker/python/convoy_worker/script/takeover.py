@@ -12,6 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
 from inspect import signature
+from pathlib import Path
 from typing import Any, NoReturn
 
 from convoy_worker.patches import Patch
@@ -37,6 +38,7 @@ STARTING_CALLS = {
     "lightning": ("fit", "LightningCLI"),
     "pytorch_lightning": ("fit", "LightningCLI"),
 }
+LOGGER_FILES = ("*.yaml", "events.out.*", "metrics.csv")
 SEARCH_CURES = {
     "hyperparameter_search": "call train() instead, and try the values with `convoy sweep`",
     "scale_batch_size": "run it once without Convoy, and replace the call by its result",
@@ -189,6 +191,11 @@ class Takeover(Interception):
         self.is_main = is_main
 
     def train(self, call: TrainerCall, original: Callable[..., Any]) -> NoReturn:
+        if call.is_lightning and Job.edition > 1:
+            for logger in call.trainer.loggers:
+                if hasattr(logger, "_get_next_version"):
+                    # The logger remembers this, so it chooses it while it is still patched.
+                    _ = logger.version
         self.stop()
 
     def patch(self, module: str) -> None:
@@ -217,6 +224,7 @@ class Takeover(Interception):
         self.apply(patches.HUGGING_FACE_TRACKERS, without_trackers, module)
         self.apply(patches.HUGGING_FACE_REPOSITORY, lambda _original: skipped(), module)
         self.apply(patches.LIGHTNING_CONFIG_FILE, lambda _original: skipped(), module)
+        self.apply(patches.LIGHTNING_LOG_VERSION, reusing_unlogged_version, module)
         experiment = property(mock_experiment)
         self.undo.enter_context(patches.LIGHTNING_LOGGERS.wrap(lambda *_: experiment, module))
 
@@ -268,6 +276,18 @@ def without_trackers(call_event: Callable[..., Any]) -> Callable[..., Any]:
             handler.callbacks = callbacks
 
     return call_other_callbacks
+
+
+def reusing_unlogged_version(next_version: Callable[[Any], int]) -> Callable[[Any], int]:
+    """A folder without any of the logger's files comes from a worker, in which loggers are off."""
+
+    def choose_version(logger: Any) -> int:
+        version = next_version(logger)
+        latest = Path(logger.root_dir, f"version_{version - 1}")
+        has_logs = any(next(latest.glob(pattern), None) for pattern in LOGGER_FILES)
+        return version - 1 if latest.is_dir() and not has_logs else version
+
+    return choose_version
 
 
 def skipped() -> Callable[..., None]:
