@@ -135,11 +135,13 @@ class Callback(Hook):
         if trainer.step == 2:
             model[2].p = 0.3
             model[1].momentum = None
+            model[0].weight.factor = torch.tensor([0.5, 0.5])
             model[1].running_mean = torch.zeros(8)
             trainer.schedulers[0] = SWALR(trainer.sgd, 0.01, anneal_epochs=3)
             self.handle = model[0].register_forward_hook(lambda _, inputs, output: output * 2)
-        if trainer.step == 4:
+        if trainer.step == 3:
             self.handle.remove()
+            trainer.factor = model[0].weight.factor[0]
 """
 CALLBACKS["shared memory"] = """
 class Callback(Hook):
@@ -189,6 +191,11 @@ def build(network):
             assert model[3].bias.is_special and model[3].bias.sum().item() == initial_bias
     return Local
 Callback = build(model)
+"""
+CALLBACKS["compiled layers"] = """
+model[0].compile(backend='aot_eager')
+model[3] = torch.compile(model[3], backend='aot_eager')
+Callback = Hook
 """
 CALLBACKS["own state_dict"] = """
 import itertools

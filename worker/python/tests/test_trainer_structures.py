@@ -59,6 +59,49 @@ BATCH = 2
 trainer = pl.Trainer(**OPTIONS, devices=2)
 trainer.fit(model)
 """
+# The structure changes in the steps 2 and 3.
+HUGGING_FACE = """
+import time
+from torch.nn.utils import prune
+transformers.set_seed(0)
+config = transformers.LlamaConfig(
+    vocab_size=VOCABULARY, hidden_size=8, intermediate_size=8, num_hidden_layers=1,
+    num_attention_heads=2, use_cache=False,
+)
+student = transformers.LlamaForCausalLM(config)
+class Distilling(OrderedTrainer):
+    teacher = None
+    def compute_loss(self, model, inputs, return_outputs=False, **_):
+        outputs = model(**inputs, output_hidden_states=self.teacher is not None)
+        loss = outputs.loss
+        if self.teacher is not None:
+            loss = loss + (outputs.logits - self.teacher(**inputs).logits.detach()).square().mean()
+        return (loss, outputs[:2]) if return_outputs else loss
+class Restructuring(transformers.TrainerCallback):
+    def on_step_begin(self, args, state, control, optimizer, lr_scheduler, **_):
+        self.start = time.time()
+        if state.global_step == 2:
+            trainer.teacher = copy.deepcopy(student)
+            student.gradient_checkpointing_enable({'use_reentrant': False})
+        if state.global_step == 3:
+            prune.l1_unstructured(student.model.layers[0].mlp.up_proj, 'weight', 0.5)
+            optimizer.add_param_group({'params': student.lm_head.parameters()})
+            lr_scheduler.base_lrs.append(0.01)
+            lr_scheduler.lr_lambdas.append(lr_scheduler.lr_lambdas[0])
+    def on_step_end(self, args, state, control, **_):
+        trainer.log({'seconds': time.time() - self.start})
+optimizer = torch.optim.AdamW(student.model.parameters(), 0.05)
+arguments = transformers.TrainingArguments(
+    'data/out', per_device_train_batch_size=8, num_train_epochs=3, eval_strategy='epoch',
+    save_strategy='epoch', load_best_model_at_end=True, report_to='none', disable_tqdm=True,
+)
+trainer = Distilling(
+    student, arguments, train_dataset=texts(24), eval_dataset=texts(7),
+    optimizers=(optimizer, None),
+    callbacks=[Restructuring(), transformers.EarlyStoppingCallback(9)],
+)
+trainer.train()
+"""
 
 
 def weights_of(group):
@@ -77,6 +120,18 @@ def assert_kills_keep_the_weights(project, killed_steps):
     assert weights_of(group) == weights_of(Group(project).train(group.steps))
 
 
+def assert_nothing_is_unsaved(project):
+    warnings = project.validate()["warnings"]
+    codes = {warning["code"] for warning in warnings}
+    assert codes.isdisjoint({"unsaved-state", "nondeterministic"}), warnings
+
+
+def write_hugging_face(project):
+    project.write("hugging_face_callbacks.py").insert_before("def main():", HUGGING_FACE)
+    training = {"epochs": 3, "global_batch": 8, "data_shards": 2}
+    return project.set(python={"main": True, "edition": 2, "form": "step"}, training=training)
+
+
 def write_lightning(project):
     training = {"epochs": 4, "global_batch": 4, "data_shards": 2}
     project.write("lightning_trainer.py", LIGHTNING)
@@ -88,5 +143,12 @@ def test_long_kills_around_changes_of_a_lightning_module_change_nothing(project,
 
 
 def test_long_check_finds_no_unsaved_state_in_a_lightning_trainer(project, lightning):
-    codes = [warning["code"] for warning in write_lightning(project).validate()["warnings"]]
-    assert not {"unsaved-state", "nondeterministic"}.intersection(codes), project.warnings()
+    assert_nothing_is_unsaved(write_lightning(project))
+
+
+def test_long_kills_around_changes_of_a_hugging_face_model_change_nothing(project, transformers):
+    assert_kills_keep_the_weights(write_hugging_face(project), [2, 3, 4, 6])
+
+
+def test_long_check_finds_no_unsaved_state_in_a_hugging_face_trainer(project, transformers):
+    assert_nothing_is_unsaved(write_hugging_face(project))

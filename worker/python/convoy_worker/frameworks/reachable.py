@@ -59,6 +59,7 @@ class Search:
         elif kind is Kind.FUNCTION:
             uses = globals_used_by(value)
         elif kind is Kind.ARRAY and isinstance(value, Tensor):
+            children += [(f"{path}.{name}", child) for name, child in vars(value).items()]
             children.append((f"{path}.hooks", tuple(map(tuple, hooks_of(value)))))
         elif self.enters_class(value):
             uses, methods = variables_of_class(value)

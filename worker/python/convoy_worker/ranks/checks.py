@@ -50,6 +50,8 @@ from convoy_worker.state.format import MODEL_PREFIX
 
 # The two ranks that are used to test running several ranks on one worker.
 PAIR = (0, 1)
+# The private tensors with the single numbers of callbacks, and with the logs that an adapter keeps.
+TRAINER_NUMBERS = (f"{ROOT}.{TRACKED}.tensors.{SCALARS}", f"{ROOT}.objects.")
 MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
 
 
@@ -148,10 +150,14 @@ class RankChecks(Checks):
         private_digests = {
             name: self.replica.digest([tensor])
             for name, tensor in private.items()
-            if name not in weights and not may_hold_times(name)
+            if name not in weights and not self.may_hold_times(name)
         }
         rest = (tensor for name, tensor in tensors.items() if name not in weights)
         return {**weights, **private_digests, "the rest of the state": self.replica.digest(rest)}
+
+    def may_hold_times(self, name: str) -> bool:
+        """`name` is that of a tensor in a rank's private part."""
+        return name == JSON_NAME or (self.is_trainer and name.startswith(TRAINER_NUMBERS))
 
     def inspection(self, source: BatchSource, location: tuple[int, int, int, int]) -> Inspection:
         return RankInspection(self.rank_replica, source, ShardInStep(*location))
@@ -180,7 +186,7 @@ class RankChecks(Checks):
             for work, trace in zip(works, traces, strict=True):
                 captured = work.local.state.capture()
                 if self.may_store_times:
-                    for name in list(filter(may_hold_times, captured.private)):
+                    for name in list(filter(self.may_hold_times, captured.private)):
                         del captured.private[name]
                 trace.extend(self.replica.digest(part.values()) for part in captured)
         return traces
@@ -370,11 +376,6 @@ class RankChecks(Checks):
         with noting(Note(cause, [self.terms.unsaved_evaluation_cure])):
             rebuilt = self.probe_evaluation(validation, step)
         return stable_differences(trained, rebuilt, lambda: self.probe_evaluation(validation, step))
-
-
-def may_hold_times(name: str) -> bool:
-    """`name` is that of a tensor in a rank's private part."""
-    return name == JSON_NAME or name.startswith(f"{ROOT}.{TRACKED}.tensors.{SCALARS}")
 
 
 def model_attribute_of(path: str) -> str | None:

@@ -22,7 +22,16 @@ CHUNK_LENGTH = 64
 MAX_ARRAY_BYTES = 64 << 20
 # The attributes of a module that hold hooks. Their keys come from a counter of the process.
 HOOK_DICTS = [name for name, value in vars(nn.Module()).items() if "_hooks" in name and value == {}]
+# torch.compile leaves such attributes on the tensors of whichever rank it compiles first.
+COMPILER_MARKS = ("_dynamo", "_torchdynamo")
 SUBMODULE = re.compile(r"\._modules\['([^']*)'\]$")
+
+
+class TensorAttributes:
+    """A holder that shares the attributes of a parameter, on which a script may keep a mask."""
+
+    def __init__(self, tensor: Tensor) -> None:
+        self.__dict__ = vars(tensor)
 
 
 class Watch:
@@ -64,6 +73,9 @@ class Node:
         self.watch = Watch([holder])
         # The attributes that are neither saved nor restored.
         self.ignored: set[str] = set()
+
+    def ignores(self, attribute: str) -> bool:
+        return attribute in self.ignored or attribute.startswith(COMPILER_MARKS)
 
     def can_be_watched(self) -> bool:
         """A `Watch` sees neither slots nor the content of a cell."""
@@ -159,6 +171,8 @@ class Baseline:
         elif kind is Kind.ARRAY and not is_data(value, self.member_sizes, MAX_ARRAY_BYTES):
             self.arrays[path] = value
             self.holders[path] = []
+            if isinstance(value, nn.Parameter):
+                return self.visit(f"{path}.__dict__", TensorAttributes(value), Kind.HOLDER, holder)
         entries = []
         for suffix, child in kinds.children_of(value, kind):
             if path + suffix not in self.ignored:

@@ -23,7 +23,12 @@ from torch.utils.hooks import RemovableHandle
 
 from convoy_worker.ranks.tracking import kinds, names
 from convoy_worker.ranks.tracking.arrays import ArrayWriter, MemoryOwners, has_same_layout
-from convoy_worker.ranks.tracking.baseline import Baseline, hook_dicts_of, is_default_internal
+from convoy_worker.ranks.tracking.baseline import (
+    COMPILER_MARKS,
+    Baseline,
+    hook_dicts_of,
+    is_default_internal,
+)
 from convoy_worker.ranks.tracking.kinds import Kind
 from convoy_worker.script.fingerprints import is_numpy
 from convoy_worker.state.encoding import JSON_TYPES
@@ -186,7 +191,11 @@ class ObjectEncoder:
         requires_grad = array.is_leaf and array.requires_grad
         gradient = array.grad if requires_grad and not is_member else None
         attributes = {} if type(array) is Tensor else vars(array)
-        encoded = {name: self.encode(value) for name, value in sorted(attributes.items())}
+        encoded = {
+            name: self.encode(value)
+            for name, value in sorted(attributes.items())
+            if not name.startswith(COMPILER_MARKS)
+        }
         return ["tensor", cls, data, requires_grad, encoded, self.encode(gradient)]
 
     def encode_data(self, tensor: Tensor) -> list[Any]:
@@ -219,9 +228,8 @@ class ObjectEncoder:
         if type(function) is not types.FunctionType:
             raise Unstorable(function)
         module = function.__globals__.get("__name__", "")
-        code = function.__code__
-        codes = names.codes_named(module, code.co_name)
-        if code not in codes:
+        location = names.locate(module, function.__code__)
+        if location is None:
             raise Unstorable(function)
         # A cell may lead back to the function, which can only be built from existing cells. So the
         # new cells are numbered first, and are filled last.
@@ -238,7 +246,7 @@ class ObjectEncoder:
         keywords = tuple((function.__kwdefaults__ or {}).items())
         contents = [tuple(kinds.read(cell).attributes.values()) for cell in new_cells]
         rest = (function.__defaults__, keywords, tuple(vars(function).items()), tuple(contents))
-        return ["closure", module, code.co_name, codes.index(code), cells, self.encode(rest)]
+        return ["closure", module, *location, cells, self.encode(rest)]
 
 
 def is_metric(module: nn.Module) -> bool:

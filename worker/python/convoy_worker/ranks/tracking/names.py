@@ -12,6 +12,7 @@ from convoy_worker.script.fingerprints import is_job_file
 
 # The parts of the standard library that a state may name. The rest could start programs.
 STANDARD_MODULES = ("_operator", "argparse", "collections", "functools", "math", "time", "types")
+CODE_NAMES = ("co_name", "co_qualname")
 BUILTIN_VALUES: tuple[Any, ...] = (
     *(bool, dict, float, frozenset, int, list, set, slice, str, tuple),
     *(abs, len, max, min, print, sum),
@@ -62,8 +63,23 @@ def find_module(name: str) -> types.ModuleType | None:
 
 
 @functools.cache
+def locate(module: str, code: types.CodeType) -> tuple[str, int] | None:
+    """The name of the code, and its index in `codes_named`, if the module's source has it."""
+    for candidate in codes_in(module):
+        # Some decorators rename the code of their wrappers.
+        names = {name: getattr(candidate, name) for name in CODE_NAMES if hasattr(code, name)}
+        if candidate.co_firstlineno == code.co_firstlineno and code.replace(**names) == candidate:
+            return candidate.co_name, codes_named(module, candidate.co_name).index(candidate)
+    return None
+
+
 def codes_named(module: str, name: str) -> list[types.CodeType]:
-    """The code of each function with this name, at any depth of the module's source."""
+    return [code for code in codes_in(module) if code.co_name == name]
+
+
+@functools.cache
+def codes_in(module: str) -> list[types.CodeType]:
+    """The code of each function, at any depth of the module's source."""
     file = getattr(find_module(module), "__file__", None)
     if not file or not file.endswith(".py"):
         return []
@@ -71,4 +87,4 @@ def codes_named(module: str, name: str) -> list[types.CodeType]:
     codes = [compile(Path(file).read_bytes(), file, "exec", dont_inherit=True)]
     for code in codes:
         codes += [inner for inner in code.co_consts if isinstance(inner, types.CodeType)]
-    return [code for code in codes if code.co_name == name]
+    return codes

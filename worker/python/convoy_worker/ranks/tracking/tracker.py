@@ -9,7 +9,7 @@ import contextlib
 import copy
 import json
 from collections.abc import Collection
-from itertools import chain
+from itertools import chain, filterfalse
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -163,7 +163,7 @@ class Tracker:
         attributes, items = kinds.read(node.holder)
         initial = node.initial.attributes
         changed = {}
-        for name in sorted(attributes.keys() - node.ignored):
+        for name in sorted(filterfalse(node.ignores, attributes)):
             value = attributes[name]
             if name in initial and is_same(initial[name], value):
                 continue
@@ -171,7 +171,7 @@ class Tracker:
                 self.unsaved_logs.add(f"{node.path}.{name}")
             else:
                 changed[name] = self.encode(encoder, value, f"{node.path}.{name}")
-        removed = sorted(initial.keys() - attributes.keys() - node.ignored)
+        removed = sorted(filterfalse(node.ignores, initial.keys() - attributes.keys()))
         if isinstance(node.holder, set):
             has_same_items = set(items) == set(node.initial.items)
         else:
@@ -293,10 +293,10 @@ class Tracker:
         contents = {node: node.initial for node in self.baseline.touched_nodes()}
         contents.update(assignments)
         for node, (attributes, items) in contents.items():
-            restored = {name: attributes[name] for name in attributes if name not in node.ignored}
+            restored = {name: attributes[name] for name in attributes if not node.ignores(name)}
             for name, value in kinds.read(node.holder).attributes.items():
                 is_unsaved = attributes.get(name) is node.initial.attributes.get(name)
-                if name in node.ignored or (is_unsaved and self.is_new_log(value)):
+                if node.ignores(name) or (is_unsaved and self.is_new_log(value)):
                     restored[name] = value
             kinds.write(node.holder, Contents(restored, items))
 
