@@ -191,6 +191,48 @@ def test_new_worker_continues_with_the_state_of_the_callbacks(project):
     assert group.train(5).digest() == Group(project).train(9).digest()
 
 
+def test_gradient_scaler_skips_steps_as_in_the_trainer_and_moves_to_a_new_worker(project):
+    # Accelerate makes a scaler only for GPUs.
+    code = """
+class Scaling(OrderedTrainer):
+    def create_accelerator_and_postprocess(self):
+        super().create_accelerator_and_postprocess()
+        self.accelerator.scaler = torch.amp.GradScaler("cpu", growth_interval=2)
+    def training_step(self, model, *rest):
+        loss = super().training_step(model, *rest)
+        if self.state.global_step == 2:
+            model.head.bias.grad[0] = torch.inf
+        return loss
+options.update(kind=Scaling, callbacks=[Events()])
+"""
+    write(project, code, shards=1, max_grad_norm=0, logging_strategy="no", optim="sgd")
+    assert_trains_as_its_trainer(project)
+    project.set(training={"data_shards": 2})
+    group = Group(project).train(3)
+    group.add_worker()
+    assert group.train(6).digest() == Group(project).train(9).digest()
+
+
+def test_spec_for_fp16_has_no_precision_that_the_step_form_rejects(project):
+    write(project, fp16=True).set(python={"sampler": True})
+    assert not project.validate(["training.precision"])["needed_keys"]
+
+
+def test_batch_sampler_with_accumulation_gives_the_batches_of_the_trainer(project):
+    code = """
+class Batches(list):
+    batch_size = 4
+class Batching(transformers.Trainer):
+    def get_train_dataloader(self):
+        batches = Batches(list(range(start, 24, 6)) for start in range(6))
+        return torch.utils.data.DataLoader(self.train_dataset, batch_sampler=batches)
+options["model"].norm = nn.BatchNorm1d(4)
+options["kind"] = Batching
+"""
+    write(project, code, shards=1, optim="sgd").set(python={"sampler": True})
+    assert_trains_as_its_trainer(project)
+
+
 def test_history_stays_short_and_keeps_its_evaluations_and_latest_entries():
     from convoy_worker.frameworks.hugging_face.trainer_state import MAX_HISTORY_ENTRIES, thinned
 
@@ -244,6 +286,12 @@ PLAIN = 'options["callbacks"] = [transformers.EarlyStoppingCallback(2)]\n'
 UNACCUMULATED = {"gradient_accumulation_steps": 1, "per_device_train_batch_size": 8}
 
 
+def in_loss_form(project):
+    """Also removes the script's use of the history, which alone would need the other form."""
+    Path("train.py").write_text(Path("train.py").read_text().replace("log_history", "unused"))
+    return project.set(python={"form": "loss"})
+
+
 @pytest.mark.parametrize(
     ("code", "arguments", "feature"),
     [
@@ -256,16 +304,19 @@ UNACCUMULATED = {"gradient_accumulation_steps": 1, "per_device_train_batch_size"
     ],
 )
 def test_loss_form_is_refused_where_it_would_lose_something(project, code, arguments, feature):
-    write(project, code, **arguments).set(python={"form": "loss"})
+    in_loss_form(write(project, code, **arguments))
     assert_contains(project.error(), feature, 'python.form = "step"')
+
+
+def test_loss_form_is_refused_if_its_epochs_would_be_shorter(project):
+    write(project, PLAIN + 'options["train_dataset"] = texts(27)', shards=4, **UNACCUMULATED)
+    assert_contains(in_loss_form(project).error(), "the short last step")
 
 
 @pytest.mark.parametrize(("strategy", "samples"), [("epoch", 7), ("no", 0)])
 def test_plain_script_keeps_the_loss_form_and_its_evaluations(project, strategy, samples):
-    write(project, PLAIN, eval_strategy=strategy, **UNACCUMULATED).set(python={"form": "loss"})
-    # The script's own callbacks, which this test does not use, read the history.
-    Path("train.py").write_text(Path("train.py").read_text().replace("log_history", "unused"))
-    report = project.validate(["python.form"])
+    write(project, PLAIN, eval_strategy=strategy, **UNACCUMULATED)
+    report = in_loss_form(project).validate(["python.form"])
     assert not report["needed_keys"]
     assert report["validation_samples"] == samples
 

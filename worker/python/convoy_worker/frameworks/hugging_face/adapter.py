@@ -16,7 +16,11 @@ import transformers
 from torch.utils import data
 
 from convoy_worker.frameworks.hugging_face import loss_form, step_form
-from convoy_worker.frameworks.hugging_face.forms import check_form, report_unsupported
+from convoy_worker.frameworks.hugging_face.forms import (
+    check_form,
+    check_last_step,
+    report_unsupported,
+)
 from convoy_worker.frameworks.hugging_face.recipe import declare_recipe, read_schedule
 from convoy_worker.frameworks.recipe import Recipe, sampler_of
 from convoy_worker.process.errors import Code, ScriptError
@@ -37,6 +41,7 @@ def adapt(script: Script, call: TrainerCall) -> None:
     loader = trainer.get_train_dataloader()
     adapt_data(script, loader)
     schedule = read_schedule(call, loader)
+    check_last_step(script, loader, schedule)
     declare_recipe(Recipe(script), trainer, loader, schedule)
     report_unsupported(script, call)
     if script.form == "step":

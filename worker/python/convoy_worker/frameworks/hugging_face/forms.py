@@ -4,7 +4,8 @@ The "loss" form is faster, so it serves each script that loses nothing in it. Ed
 that form, and warns of the losses.
 """
 
-from typing import Any
+import math
+from typing import Any, NoReturn
 
 import transformers
 from torch import nn
@@ -16,7 +17,14 @@ from convoy_worker.frameworks.hugging_face.customization import (
     running_callbacks,
     training_events,
 )
-from convoy_worker.frameworks.recipe import class_names, has_batch_norm
+from convoy_worker.frameworks.hugging_face.recipe import Schedule, drops_last
+from convoy_worker.frameworks.recipe import (
+    MIN_SHARD_SAMPLES,
+    batch_count,
+    class_names,
+    has_batch_norm,
+    sampler_of,
+)
 from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
@@ -55,12 +63,36 @@ def check_form(script: Script, call: TrainerCall) -> None:
     if script.edition == 1:
         first_edition.check_supported(script, call)
     elif script.form == "loss" and (features := features_of_loop(script, call)):
-        need("python.form", "step")
-        raise ScriptError(
-            f'the "loss" form can\'t run {list_names(features)}',
-            hint=STEP_CURE,
-            code=Code.UNSUPPORTED_FEATURE,
-        )
+        require_step_form(features)
+
+
+def check_last_step(script: Script, loader: Any, schedule: Schedule) -> None:
+    """The "loss" form spreads the samples of a pass evenly over its steps. It has one step fewer
+    than the Trainer if it needs full batches, or if its data shards would get too small.
+    """
+    if script.edition == 1 or script.form != "loss" or drops_last(loader):
+        return
+    sampler = sampler_of(loader)
+    if sampler is loader.batch_sampler:
+        return
+    samples = batch_count(sampler) or len(loader.dataset)
+    global_batch = script.training["global_batch"]
+    steps = math.ceil(samples / global_batch)
+    # With another batch, the spec asks for other steps anyway.
+    if steps != schedule.steps_per_pass or samples % global_batch == 0:
+        return
+    min_samples = steps * script.training["data_shards"] * MIN_SHARD_SAMPLES
+    if script.has_sampler or samples < min_samples:
+        require_step_form(["the short last step of each epoch"])
+
+
+def require_step_form(features: list[str]) -> NoReturn:
+    need("python.form", "step")
+    raise ScriptError(
+        f'the "loss" form can\'t run {list_names(features)}',
+        hint=STEP_CURE,
+        code=Code.UNSUPPORTED_FEATURE,
+    )
 
 
 def features_of_loop(script: Script, call: TrainerCall) -> list[str]:

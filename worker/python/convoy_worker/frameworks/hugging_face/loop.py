@@ -63,7 +63,6 @@ class Loop:
         self.steps_per_pass, self.batches_per_pass = length_of_pass(script, trainer, schedule)
         self.evaluates_by_spec = has_moved_evaluations(script, trainer, schedule)
         self.evaluation = SplitEvaluation(script, trainer, seeder)
-        trainer.evaluation_loop = self.evaluation
         self.reporter = Reporter(script, trainer)
         # A callback may return another object, but only this one is saved.
         self.control = trainer.control

@@ -98,10 +98,10 @@ def declare_recipe(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule
     precision = None
     if arguments.bf16:
         precision = "bf16"
-    elif arguments.fp16:
+    elif arguments.fp16 and recipe.script.form == "loss":
         precision = "f16"
     recipe.declare_optional("training.precision", precision)
-    # In the "step" form, the Trainer clips the gradients and runs its EarlyStoppingCallback.
+    # In the "step" form, the Trainer applies fp16, clips the gradients and stops early itself.
     if recipe.script.form == "loss":
         clips = arguments.max_grad_norm is not None and arguments.max_grad_norm > 0
         recipe.declare_optional("python.clip_norm", arguments.max_grad_norm if clips else None)
@@ -115,7 +115,7 @@ def declare_length(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule
     script = recipe.script
     steps = schedule.steps - schedule.first_step
     interval = schedule.evaluation_interval
-    if script.edition > 1 and has_shorter_passes(script, trainer, loader, schedule):
+    if script.edition > 1 and may_drop_batches(trainer, loader, schedule):
         # Count in steps, which keeps the Trainer's length and its learning rates.
         recipe.declare("training.steps", steps)
         recipe.declare("training.evaluate_every_steps", interval or schedule.steps_per_pass)
@@ -130,15 +130,11 @@ def declare_length(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule
         )
 
 
-def has_shorter_passes(script: Script, trainer: Any, loader: Any, schedule: Schedule) -> bool:
-    """Whether Convoy leaves out the last step of each pass, because that is not a full one."""
-    sampler = sampler_of(loader)
-    accumulation = trainer.args.gradient_accumulation_steps
-    if sampler is loader.batch_sampler or drops_last(loader):
-        return bool(schedule.batches_per_pass % accumulation)
-    has_full_steps = script.form == "loss" and (script.has_sampler or schedule.batch_size == 1)
-    samples = batch_count(sampler) or len(loader.dataset)
-    return has_full_steps and samples % (schedule.batch_size * accumulation) != 0
+def may_drop_batches(trainer: Any, loader: Any, schedule: Schedule) -> bool:
+    """Whether the Trainer ends each pass with a step of fewer batches, which Convoy may drop."""
+    has_whole_batches = drops_last(loader) or sampler_of(loader) is loader.batch_sampler
+    remainder = schedule.batches_per_pass % trainer.args.gradient_accumulation_steps
+    return has_whole_batches and remainder != 0
 
 
 def drops_last(loader: Any) -> bool:

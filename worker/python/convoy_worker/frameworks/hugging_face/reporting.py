@@ -14,6 +14,7 @@ from convoy_worker.frameworks.hugging_face.customization import training_events
 from convoy_worker.frameworks.hugging_face.outputs import is_number
 from convoy_worker.frameworks.hugging_face.recipe import metric_name
 from convoy_worker.frameworks.hugging_face.split_evaluation import setting_attributes
+from convoy_worker.patches import hugging_face as patches
 from convoy_worker.script.script import Script
 
 # The endings of the logged names whose values depend on the clock.
@@ -32,13 +33,10 @@ class Reporter:
         self.logged: dict[str, Any] = {}
         self.metrics: dict[str, Any] | None = None
         handler = trainer.callback_handler
-        self.original_log = trainer.log
-        self.original_evaluate = trainer._evaluate
-        self.original_call_event = handler.call_event
-        trainer.log = self.log
-        trainer._evaluate = self.evaluate
-        trainer._save_checkpoint = self.save_checkpoint
-        handler.call_event = self.call_event
+        self.original_log = patches.replace_in(trainer, patches.LOG, self.log)
+        self.original_evaluate = patches.replace_in(trainer, patches.EVALUATION, self.evaluate)
+        self.original_call_event = patches.replace_in(handler, patches.EVENTS, self.call_event)
+        patches.replace_in(trainer, patches.CHECKPOINT, self.save_checkpoint)
 
     def begin_step(self) -> None:
         self.logged = {}
@@ -54,7 +52,6 @@ class Reporter:
         return self.metrics
 
     def save_checkpoint(self, *_arguments: Any, **_options: Any) -> None:
-        """Writes nothing, since Convoy saves the checkpoints."""
         self.trainer.store_flos()
 
     def call_event(self, event: str, *arguments: Any, **options: Any) -> Any:

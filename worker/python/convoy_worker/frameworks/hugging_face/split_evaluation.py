@@ -18,6 +18,7 @@ from convoy_worker.distributed.exchanges import Gather
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.hugging_face.customization import overridden_methods
 from convoy_worker.frameworks.hugging_face.outputs import copy_to_host
+from convoy_worker.patches import hugging_face as patches
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.state.encoding import Decoder, Encoder
@@ -53,7 +54,7 @@ class SplitEvaluation:
         self.script = script
         self.trainer = trainer
         self.seeder = seeder
-        self.original = trainer.evaluation_loop
+        self.original = patches.replace_in(trainer, patches.EVALUATION_LOOP, self)
         self.is_divisible = is_divisible(trainer)
         # An overridden `evaluate` may match the predictions with its own list of samples.
         self.may_shorten = not overridden_methods(trainer, ["evaluate"])

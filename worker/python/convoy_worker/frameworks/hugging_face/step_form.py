@@ -26,8 +26,6 @@ from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.script.takeover import TrainerCall
 
-# Accelerate's names for the values of `training.precision`.
-MIXED_PRECISIONS = {"bf16": "bf16", "f16": "fp16"}
 # The Trainer loads its validation batches within a step, where a worker must not fork.
 LOADER_ARGUMENTS = {
     "dataloader_multiprocessing_context": None,
@@ -93,7 +91,7 @@ class StepForm:
         self.call = call
         self.schedule = schedule
         trainer = call.trainer
-        adjust_for_ranks(trainer, MIXED_PRECISIONS.get(script.training["precision"], "no"))
+        adjust_for_ranks(trainer, mixed_precision(script, trainer.args))
         self.copier = copier_for(script, trainer)
         # Steps load validation batches, so they also need the generators of the shared data.
         roots = {
@@ -138,6 +136,13 @@ class StepForm:
             transformers.Trainer._inner_training_loop(trainer, **self.call.arguments | arguments)
 
 
+def mixed_precision(script: Script, arguments: Any) -> str:
+    """Accelerate's name for it. The spec decides on bf16, but can't ask for fp16 in this form."""
+    if script.training["precision"] == "bf16":
+        return "bf16"
+    return "fp16" if arguments.fp16 else "no"
+
+
 def adjust_for_ranks(trainer: Any, precision: str) -> None:
     """Changes the script's Trainer, before it is copied."""
     trainer.callback_handler.callbacks = running_callbacks(trainer)
@@ -146,7 +151,6 @@ def adjust_for_ranks(trainer: Any, precision: str) -> None:
     arguments.auto_find_batch_size = False
     # `Loop` counts the tokens of all ranks, in a way that suits any `compute_loss`.
     arguments.average_tokens_across_devices = False
-    # The spec decides the precision.
     arguments.bf16 = precision == "bf16"
     arguments.fp16 = precision == "fp16"
     arguments.mixed_precision = precision

@@ -1,0 +1,47 @@
+"""The patches of the "step" form of a Hugging Face script. They apply only to a rank's own copy of
+the Trainer, and not to its class, so that a subclass can't bypass them.
+"""
+
+from typing import Any
+
+from convoy_worker.patches import HUGGING_FACE_TRAINER, Patch
+from convoy_worker.process import versions
+
+LOG = Patch(
+    versions.TRANSFORMERS,
+    "Clears the logged timings, which differ between workers.",
+    HUGGING_FACE_TRAINER,
+    ("Trainer.log",),
+)
+EVALUATION = Patch(
+    versions.TRANSFORMERS,
+    "Keeps the metrics of the loop's own evaluations.",
+    HUGGING_FACE_TRAINER,
+    ("Trainer._evaluate",),
+)
+EVALUATION_LOOP = Patch(
+    versions.TRANSFORMERS,
+    "Divides the batches among the ranks, without repeating samples as the Trainer would.",
+    HUGGING_FACE_TRAINER,
+    ("Trainer.evaluation_loop",),
+)
+CHECKPOINT = Patch(
+    versions.TRANSFORMERS,
+    "Writes nothing, since Convoy saves the checkpoints.",
+    HUGGING_FACE_TRAINER,
+    ("Trainer._save_checkpoint",),
+)
+EVENTS = Patch(
+    versions.TRANSFORMERS,
+    "Collects the logged values, reports progress, and redirects the files of `on_save`.",
+    ("transformers.trainer_callback",),
+    ("CallbackHandler.call_event",),
+)
+
+
+def replace_in(instance: Any, patch: Patch, replacement: Any) -> Any:
+    """Returns the original method."""
+    (target,) = patch.targets()
+    original = getattr(instance, target.name)
+    setattr(instance, target.name, replacement)
+    return original
