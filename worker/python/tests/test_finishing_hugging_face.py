@@ -125,6 +125,16 @@ def test_best_step_that_the_job_has_not_kept_is_not_taken_from_an_earlier_run(pr
     assert results["best_metric"] == logged("rest", "eval_loss")[-1]
 
 
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_long_second_run_of_the_rest_gives_the_same_although_it_finds_checkpoints(project, form):
+    resuming = "trainer.train(resume_from_checkpoint=Path('out/checkpoint-16').exists())"
+    job = job_of(project, script().replace("trainer.train()", resuming), form)
+    job.train().finish()
+    first = Path("rest/results.json").read_text()
+    job.finish()
+    assert Path("rest/results.json").read_text() == first
+
+
 def test_workers_create_no_repository_and_need_no_deepspeed(project):
     code = "options |= dict(push_to_hub=True, deepspeed='missing.json')\n"
     code += "import huggingface_hub\nhuggingface_hub.constants.HF_HUB_OFFLINE = True"

@@ -83,8 +83,12 @@ class Replay:
         for checkpoint in self.result.checkpoints:
             self.result.load_state(checkpoint, state)
             self.first_step = trainer.state.global_step - checkpoint.step
+            if self.first_step == 0:
+                trainer.state.best_model_checkpoint = None
             self.follow_length_of_job()
             self.save()
+        # The script may now have found a later checkpoint than the job started from.
+        trainer._initial_global_step = self.first_step
         trainer._total_loss_scalar += trainer._tr_loss.item()
         trainer._tr_loss.zero_()
 
