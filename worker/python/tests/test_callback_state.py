@@ -194,7 +194,11 @@ Callback = build(model)
 """
 CALLBACKS["compiled layers"] = """
 model[0].compile(backend='aot_eager')
+def scaled_by(network):
+    return lambda _, inputs, output: output * (1 + network[0].bias.detach().mean())
+model[3].register_forward_hook(scaled_by(model))
 model[3] = torch.compile(model[3], backend='aot_eager')
+nn.utils.parametrizations.weight_norm(model[1], dim=0).register_forward_hook(scaled_by(model))
 Callback = Hook
 """
 CALLBACKS["own state_dict"] = """
@@ -370,6 +374,40 @@ class Callback(Hook):
         raise RuntimeError('never')"""
     with pytest.raises(ScriptFailed, match=r"^Convoy can't copy trainer.callbacks\[0\]"):
         Group(write(project, code))
+
+
+def test_reference_that_keeps_the_original_model_is_refused(project):
+    code = """
+class Shallow:
+    def __deepcopy__(self, memo):
+        return copy.copy(self)
+class Callback(Hook):
+    def __init__(self):
+        self.box = Shallow()
+        self.box.network = model"""
+    with pytest.raises(ScriptFailed, match="Callback.box.network still refers to the original"):
+        Group(write(project, code))
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("omegaconf"), reason="needs omegaconf")
+def test_configuration_of_hydra_refers_to_the_copies(project):
+    code = """
+from omegaconf import OmegaConf
+class Callback(Hook):
+    def __init__(self):
+        values = {'all': [model], 'rate': 2, 'same': '${rate}'}
+        self.config = OmegaConf.create(values, flags={'allow_objects': True})
+    def before(self, trainer):
+        self.config.rate += 1
+        assert self.config.all[0] is trainer.model and self.config.same == 3 + trainer.step"""
+    group = Group(write(project, code)).train(1)
+    group.add_worker()
+    group.train(1)
+
+
+def test_loader_that_reads_the_rank_during_the_import_gets_no_warning(project):
+    write(project, "next(iter(torch.utils.data.DataLoader(points)))", "Callback = Hook")
+    assert Group(project).warnings() == ""
 
 
 def test_checkpoint_keeps_the_names_of_the_model_and_loads_without_ranks(project):

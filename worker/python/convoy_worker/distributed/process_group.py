@@ -11,6 +11,7 @@ is complete when it returns.
 import functools
 import os
 import re
+import sys
 import types
 from collections.abc import Callable, Iterable
 from typing import Any, NoReturn
@@ -23,7 +24,7 @@ from convoy_worker import patches
 from convoy_worker.distributed.exchanges import AllReduce, Barrier, Broadcast, Gather
 from convoy_worker.distributed.rank import Rank, World
 from convoy_worker.process.errors import Code, NodeError, ScriptError
-from convoy_worker.process.job_code import calling_line
+from convoy_worker.process.job_code import Job, calling_line, is_job_code
 
 BACKEND = "convoy"
 RANK_NAME = re.compile(r"_?(global_|local_|world_|ddp_)?rank", re.IGNORECASE)
@@ -319,7 +320,7 @@ def watching_rank(torch_get_rank: Callable[..., int], importing: Rank) -> Callab
             line = calling_line(Rank.world.script)
             # Warn only about calls from the job's code, which have a line number. Libraries call
             # this just to decide whether to log.
-            if ":" in line:
+            if ":" in line and (Job.edition == 1 or may_select_data(sys._getframe(1))):
                 Rank.world.warn(
                     Code.CHANGED_TRAINING,
                     f"get_rank() in {line} returns 0 for all ranks, since they share globals and "
@@ -329,6 +330,12 @@ def watching_rank(torch_get_rank: Callable[..., int], importing: Rank) -> Callab
         return torch_get_rank(group)
 
     return get_rank
+
+
+def may_select_data(caller: types.FrameType) -> bool:
+    """False for a library that the script merely uses, such as torch's DataLoader."""
+    is_sampler = isinstance(caller.f_locals.get("self"), torch.utils.data.Sampler)
+    return is_sampler or is_job_code(caller.f_code.co_filename, Rank.world.script)
 
 
 def stop_folding_ranks() -> None:

@@ -9,15 +9,17 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Any
 
-from torch import nn
+from torch import Tensor, nn
 
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.copying import TrainerCopier
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.snapshot import read_rank_zero
 from convoy_worker.ranks.state import RankState
 from convoy_worker.ranks.tracking import kinds
 from convoy_worker.ranks.tracking.baseline import Scope
 from convoy_worker.ranks.tracking.tracker import Tracker, is_stepped
+from convoy_worker.script.hardware import OPTIONS_ATTRIBUTE
 from convoy_worker.tensors.packing import Tensors
 
 TRAINER_PACKAGES = (
@@ -54,7 +56,23 @@ class CallbackState(Tracker):
             if is_part_of_trainer(type(value))
         }
         constants = (constants or {}) | library_objects
-        super().__init__(Scope(roots, constants, copier.shared, frozenset(ignored)))
+        ignored = frozenset([*ignored, f"trainer.{OPTIONS_ATTRIBUTE}"])
+        super().__init__(Scope(roots, constants, copier.shared, ignored))
+        # A process without ranks uses the originals themselves.
+        self.originals = list(copier.roots.values()) if Rank.current.is_replica else []
+
+    def start(
+        self, modules: dict[str, nn.Module], saved: dict[str, Any], members: list[Tensor]
+    ) -> None:
+        super().start(modules, saved, members)
+        for original in self.originals:
+            if (path := self.baseline.paths.get(id(original))) in self.baseline.nodes:
+                raise ScriptError(
+                    f"Convoy copies the {type(original).__name__} for each data shard, but {path} "
+                    "still refers to the original, which is never trained",
+                    hint="set that reference in a hook that runs when training starts",
+                    code=Code.UNSUPPORTED_FEATURE,
+                )
 
     def watching(self) -> contextlib.AbstractContextManager[None]:
         return self.data_settings.watching() if self.data_settings else super().watching()

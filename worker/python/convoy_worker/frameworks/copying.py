@@ -9,7 +9,7 @@ import types
 from collections.abc import Iterable
 from typing import Any
 
-from torch import Tensor
+from torch import Tensor, nn
 
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.data_settings import DataSettings
@@ -21,6 +21,8 @@ from convoy_worker.ranks.tracking.kinds import Contents, Kind
 from convoy_worker.script.script import Script
 
 COPYING_METHODS = ("__deepcopy__", "__reduce__", "__reduce_ex__")
+# The copies that these make would still refer to original callbacks or closures.
+SHALLOW_PACKAGES = ("omegaconf", "torch.nn.utils.parametrize")
 
 
 class TrainerCopier:
@@ -116,6 +118,10 @@ class ObjectCopier:
             return self.copy_function(value) if self.reachable.is_copied(value) else value
         if kind is Kind.HOLDER and not copies_itself(type(value)):
             return self.copy_holder(value)
+        if kind is Kind.HOLDER and isinstance(value, nn.Module):
+            # A compiled module copies itself, but would keep the closures inside its submodules.
+            for submodule in value.children():
+                self.copy(submodule)
         copied = copy.deepcopy(value, self.memo)
         if kind is Kind.ARRAY and isinstance(value, Tensor):
             self.copy_additions(value, copied)
@@ -181,5 +187,7 @@ class ObjectCopier:
 
 
 def copies_itself(cls: type) -> bool:
+    if kinds.is_from(cls, SHALLOW_PACKAGES):
+        return False
     python_classes = [base for base in cls.__mro__ if base not in kinds.NATIVE_BASES]
     return any(name in vars(base) for base in python_classes for name in COPYING_METHODS)
