@@ -14,6 +14,8 @@ from convoy_worker.frameworks.callback_state import CallbackState
 from convoy_worker.frameworks.copying import TrainerCopier
 from convoy_worker.frameworks.lightning.callbacks import runs_in_steps
 
+# A time, and the record of the constructor's arguments.
+IGNORED = ("trainer._last_val_time", "trainer.convoy_options")
 # The attributes of a logged result that hold its numbers. Not every result has all of them.
 RESULT_VALUES = ("value", "cumulated_batch_size", "_forward_cache", "_computed", "_update_count")
 
@@ -27,13 +29,13 @@ def trainer_state(trainer: Any, copier: TrainerCopier) -> dict[str, Any]:
     parts = {"scheduler_configs": trainer.lr_scheduler_configs}
     if trainer.datamodule is not None:
         parts["datamodule"] = trainer.datamodule
+    # `LoopState` saves the GradScaler, whose attributes differ once it has been loaded.
+    constants = {} if trainer.scaler is None else {"scaler": trainer.scaler}
     return {
         "model": trainer.lightning_module,
         "optimizers": list(trainer.optimizers),
         "schedulers": [config.scheduler for config in trainer.lr_scheduler_configs],
-        "callbacks": CallbackState(
-            copier, trainer, callbacks, parts=parts, ignored=["trainer._last_val_time"]
-        ),
+        "callbacks": CallbackState(copier, trainer, callbacks, parts, constants, IGNORED),
         "loop": LoopState(trainer),
     }
 
