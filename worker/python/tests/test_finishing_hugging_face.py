@@ -5,6 +5,8 @@ import json
 from pathlib import Path
 
 import pytest
+import torch
+from convoy_worker.tensors.files import read_tensors
 from support.finished_jobs import RETURNED_WEIGHTS, Job, assert_same_results, files_in
 from support.projects import assert_contains, read_script
 
@@ -56,14 +58,14 @@ def logged(folder, name):
     return [entry[name] for entry in history if name in entry]
 
 
-def assert_like_plain_script(job):
+def assert_like_plain_script(job, keep_last=1):
     # The plain script must get the samples in their order too.
     source = Path("train.py").read_text()
     in_order = "transformers.Trainer._get_train_sampler = lambda *_: range(32)\n"
     Path("train.py").write_text(source.replace("def samples", in_order + "def samples"))
     job.run_plainly()
     Path("train.py").write_text(source)
-    output = job.train().finish()
+    output = job.train(keep_last=keep_last).finish()
     assert "warning: " not in output
     assert files_in("worker") == []
     assert files_in("rest") == files_in("plain")
@@ -83,7 +85,7 @@ def test_rest_leaves_the_files_and_results_of_the_plain_script(project, form):
 
 
 @pytest.mark.parametrize("form", ["loss", "step"])
-def test_final_weights_are_returned_unless_the_script_asks_for_the_best(project, form):
+def test_long_final_weights_are_returned_unless_the_script_asks_for_the_best(project, form):
     code = "options |= dict(load_best_model_at_end=False, save_strategy='steps')"
     results = assert_like_plain_script(job_of(project, script(code), form, load_best=False))
     assert results["returned"] == pytest.approx(logged("rest", "eval_loss")[-1])
@@ -99,12 +101,22 @@ def test_long_stopped_job_ends_as_the_plain_script(project):
     assert results["position"][0] < 16
 
 
-def test_callback_ends_training_with_its_state(project):
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_long_older_checkpoints_get_their_folders(project, form):
+    job = job_of(project, script("options['save_total_limit'] = None"), form)
+    assert_like_plain_script(job, keep_last=4)
+    for step in (4, 12):
+        name = f"out/checkpoint-{step}/model.safetensors"
+        rest, plain = (read_tensors(Path(folder, name)) for folder in ("rest", "plain"))
+        torch.testing.assert_close(rest["classifier.bias"], plain["classifier.bias"])
+
+
+def test_long_callback_ends_training_with_its_state(project):
     assert_like_plain_script(job_of(project, script(COUNTER), "step"))
 
 
 @pytest.mark.parametrize("form", ["loss", "step"])
-def test_tracker_gets_everything_once_including_an_evaluation_before_training(project, form):
+def test_long_tracker_gets_everything_once_including_an_evaluation_before_training(project, form):
     assert_like_plain_script(job_of(project, script(TRACKER, "trainer.evaluate()"), form))
     assert Path("rest/tracked").read_text() == Path("plain/tracked").read_text()
 
@@ -116,7 +128,7 @@ def test_long_adapter_is_saved(project, form):
     assert "adapter_model.safetensors" in files_in("rest/out")
 
 
-def test_best_step_that_the_job_has_not_kept_is_not_taken_from_an_earlier_run(project):
+def test_long_best_step_that_the_job_has_not_kept_is_not_taken_from_an_earlier_run(project):
     job = job_of(project, script())
     job.train().finish()
     assert_contains(job.train(keep_best=0).finish(), "had the best loss, but the job has not kept")

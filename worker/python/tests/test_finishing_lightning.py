@@ -71,7 +71,7 @@ def test_rest_leaves_the_files_and_results_of_the_plain_script(project, form):
 
 
 @pytest.mark.parametrize("form", ["loss", "step"])
-def test_default_checkpoint_has_the_final_state(project, form):
+def test_long_default_checkpoint_has_the_final_state(project, form):
     source = script("callbacks[0] = checkpoint = pl.callbacks.ModelCheckpoint()")
     assert_like_plain_script(Job(project, source, form))
     name = "logs/lightning_logs/version_0/checkpoints/epoch=3-step=16.ckpt"
@@ -133,14 +133,14 @@ trainer, model, data = cli.trainer, cli.model, cli.datamodule"""
     assert Path("rest/config.yaml").exists()
 
 
-def test_stopper_knows_its_best_score_in_the_loss_form(project):
+def test_long_stopper_knows_its_best_score_in_the_loss_form(project):
     stopper = "callbacks.append(pl.callbacks.EarlyStopping('valid_loss', patience=9))"
     check = "assert callbacks[1].best_score == checkpoint.best_model_score"
     project.set(training={"patience": 9})
     Job(project, script(stopper, after_fit=check)).train().finish()
 
 
-def test_workers_and_the_rest_share_a_log_folder_that_the_script_creates(project):
+def test_long_workers_and_the_rest_share_a_log_folder_that_the_script_creates(project):
     code = "Path(trainer.logger.log_dir, 'samples').mkdir(parents=True, exist_ok=True)"
     source = script(before_fit=code).replace('"logs"', repr(str(Path("logs").absolute())))
     job = Job(project, source)
@@ -151,7 +151,14 @@ def test_workers_and_the_rest_share_a_log_folder_that_the_script_creates(project
     assert sorted(os.listdir("logs/lightning_logs")) == ["version_0", "version_1"]
 
 
-def test_checkpoints_that_the_job_has_not_kept_are_named(project):
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_long_periodic_checkpoints_are_saved_if_the_job_has_kept_them(project, form):
+    code = "callbacks.append(pl.callbacks.ModelCheckpoint('all', save_top_k=-1, every_n_epochs=2))"
+    assert_like_plain_script(Job(project, script(code), form), keep_best=4)
+    assert files_in("rest/all") == ["epoch=1-step=8.ckpt", "epoch=3-step=16.ckpt"]
+
+
+def test_long_checkpoints_that_the_job_has_not_kept_are_named(project):
     code = "callbacks.append(pl.callbacks.ModelCheckpoint('steps', every_n_train_steps=5))"
     output = Job(project, script(code)).train(keep_best=0).finish()
     assert_contains(output, "had the best valid_loss, but the job has not kept it", "of step 15")
@@ -169,7 +176,7 @@ def test_unseeded_split_is_that_of_the_workers(project):
 
 
 @pytest.mark.parametrize("form", ["loss", "step"])
-def test_rate_finder_and_validation_run_before_training(project, form):
+def test_long_rate_finder_and_validation_run_before_training(project, form):
     code = """
 pl.tuner.Tuner(trainer).lr_find(model, data, min_lr=1e-4, max_lr=0.05, num_training=14)
 assert model.hparams.learning_rate != 0.01
@@ -177,7 +184,7 @@ trainer.validate(model, data)"""
     assert_like_plain_script(Job(project, script(before_fit=code), form))
 
 
-def test_rate_that_differs_from_the_jobs_is_named(project):
+def test_long_rate_that_differs_from_the_jobs_is_named(project):
     code = "pl.tuner.Tuner(trainer).lr_find(model, data, max_lr=0.05, num_training=14)"
     job = Job(project, script(before_fit=code), "step").train()
     job.result["rows"][0]["learning_rate"] = 0.5
@@ -190,7 +197,7 @@ def test_batch_size_finder_is_refused_by_name_even_if_the_script_catches_errors(
     assert_contains(output, "calls scale_batch_size()", "run it once without Convoy")
 
 
-def test_hardware_is_overridden_at_the_top_level(project):
+def test_long_hardware_is_overridden_at_the_top_level(project):
     job = Job(project, script("options |= dict(accelerator='gpu', devices=4, strategy='ddp')"))
     job.spec["python"]["main"] = False
     assert_contains(job.start_worker()[1], "set python.main = true")
@@ -213,7 +220,7 @@ raise SystemExit"""
     assert not Path("rest/interrupted.pt").exists()
 
 
-def test_second_stage_trains_in_one_process_with_a_warning(project):
+def test_long_second_stage_trains_in_one_process_with_a_warning(project):
     job = Job(project, script(after_fit="pl.Trainer(max_epochs=1, logger=False).fit(model, data)"))
     assert_contains(job.train().finish(), "warning: train.py:", "trains again, in this one process")
     assert "checkpoints/epoch=0-step=4.ckpt" in files_in("rest")

@@ -82,16 +82,17 @@ class Job:
         has_ranks = self.spec["python"]["form"] == "step"
         return interface.import_script(json.dumps(self.spec), has_ranks, False, None, 1)
 
-    def train(self, keep_best=1):
-        """Keeps the final checkpoint, and those with the lowest validation loss."""
+    def train(self, keep_best=1, keep_last=1):
+        """Keeps the latest checkpoints, and those with the lowest validation loss."""
         succeed_in("worker", lambda: Training(self.import_script(), self.data).run())
         result = json.loads(RESULT.read_text())
         scored = [entry for entry in result["evaluations"] if "loss" in entry["metrics"]]
         ranked = sorted(scored, key=lambda entry: entry["metrics"]["loss"])
         best = [entry["step"] for entry in ranked[:keep_best]]
+        latest = [entry["step"] for entry in result["evaluations"][-keep_last:]]
         result["checkpoints"] = [
             {"step": step, "file": f"{self.data}/{step}", "is_best": [step] == best[:1]}
-            for step in sorted({*best, result["steps"]})
+            for step in sorted({*best, *latest})
         ]
         self.result = result
         return self
