@@ -18,6 +18,7 @@ from support.groups import Group, ScriptFailed, Worker
 from support.projects import assert_contains
 
 STEPS = 5
+OTHER_RATE = {"parameters": {"learning_rate": 0.01}}
 # Each callback changes its structure in the step with index 2, and affects later losses.
 CALLBACKS = {}
 CALLBACKS["averages"] = """
@@ -342,21 +343,32 @@ def test_long_own_step_may_add_a_parameter_group_from_edition_2_on(project):
     assert_new_workers_change_nothing(project.set(python={"edition": 2}))
 
 
-def fork_with_another_rate(project, monkeypatch, steps):
+def test_added_group_of_an_optimizer_with_separate_inner_groups_is_refused(project):
+    code = """
+plain_setup = setup
+def setup(device):
+    state = plain_setup(device)
+    state['sgd'].inner = torch.optim.SGD(state['model'].module[1].parameters(), 0.1)
+    return state"""
+    with pytest.raises(ScriptFailed, match="does not share them with its inner optimizers"):
+        Group(project.linear(ADDED_GROUP, code).set(python={"edition": 2})).train(3)
+
+
+def fork_of(project, monkeypatch, **changes):
     def load_as_fork(worker, packed):
         worker.replica.load_state(unpack(torch.from_numpy(packed)), True)
 
     monkeypatch.setattr(Worker, "load", load_as_fork)
-    packed = Group(project).train(steps).workers[0].call("save")
-    fork = Group(project.set(python={"parameters": {"learning_rate": 0.01}}))
+    packed = Group(project).train(3).workers[0].call("save")
+    fork = Group(project.set(**changes))
     fork.workers[0].call("load", packed)
-    fork.steps = steps
+    fork.steps = 3
     return fork
 
 
 def test_fork_with_new_settings_continues_the_callbacks(project, monkeypatch):
     # The callback asserts that its counters fit the step.
-    fork_with_another_rate(write(project, CALLBACKS["variables"]), monkeypatch, 3).train(1)
+    fork_of(write(project, CALLBACKS["variables"]), monkeypatch, python=OTHER_RATE).train(1)
 
 
 @pytest.mark.parametrize("name", ["unfreezing", "settings"])
@@ -364,7 +376,13 @@ def test_fork_with_new_settings_is_refused_after_a_new_group_or_scheduler(
     project, monkeypatch, name
 ):
     with pytest.raises(ScriptFailed, match="fork from a checkpoint before that"):
-        fork_with_another_rate(write(project, CALLBACKS[name]), monkeypatch, 3)
+        fork_of(write(project, CALLBACKS[name]), monkeypatch, python=OTHER_RATE)
+
+
+@pytest.mark.parametrize("name", ["unfreezing", "settings"])
+def test_longer_fork_continues_after_a_new_group_or_scheduler(project, monkeypatch, name):
+    fork = fork_of(write(project, CALLBACKS[name]), monkeypatch, training={"epochs": 9})
+    assert fork.train(2).digest() == Group(project).train(5).digest()
 
 
 def test_object_that_fails_to_copy_itself_is_named_and_the_script_is_not_blamed(project):

@@ -3,6 +3,7 @@ for a script that defines `setup()` and `step()`. The fork takes the parent's op
 keeps its own hyperparameters and learning-rate schedules.
 """
 
+import json
 from typing import Any
 
 from torch.optim.lr_scheduler import LRScheduler
@@ -11,7 +12,8 @@ from convoy_worker.process.errors import Code, StateMismatch
 from convoy_worker.process.warning_log import Warn
 from convoy_worker.ranks.groups import GROUPS
 from convoy_worker.ranks.state import RankState
-from convoy_worker.ranks.state_parts import is_scheduler
+from convoy_worker.ranks.state_parts import has_own_state, is_scheduler
+from convoy_worker.state.encoding import Encoder
 from convoy_worker.state.optimization import with_own_settings
 from convoy_worker.state.schedules import follows_metric, is_timm_scheduler
 
@@ -25,11 +27,8 @@ def load_with_own_schedules(
     """
     replaces_scheduler = state.tracker and any(map(is_scheduler, state.tracker.created))
     if GROUPS in stored or replaces_scheduler:
-        change = "added parameter groups" if GROUPS in stored else "created a scheduler"
-        raise StateMismatch(
-            f"a fork can't change settings, because the parent job has {change} during training",
-            hint="fork from a checkpoint before that, or keep the parent's settings and length",
-        )
+        continue_parent_schedules(state, stored, has_same_optimizers)
+        return
     replayed = {
         path: scheduler
         for path, scheduler in state.schedulers.items()
@@ -62,6 +61,25 @@ def load_with_own_schedules(
                 f"the scheduler {path!r} keeps the state and the settings that it had in the "
                 "parent job; only an LRScheduler can take new settings in a fork",
             )
+
+
+def continue_parent_schedules(
+    state: RankState, stored: dict[str, Any], has_same_optimizers: bool
+) -> None:
+    """For a parent whose steps have added groups or schedulers, which a replay would lack."""
+    # `stored` lacks the state of a scheduler inside another.
+    is_nested = any(map(has_own_state, Encoder(stored).objects.values()))
+    if is_nested or not has_same_optimizers:
+        change = "added parameter groups" if GROUPS in stored else "created a scheduler"
+        raise StateMismatch(
+            "a fork can't change the settings of its optimizer or schedule, because the parent job "
+            f"has {change} during training",
+            hint="fork from a checkpoint before that, or keep the parent's settings",
+        )
+    state.groups.restore(json.loads(stored.get(GROUPS, "{}")), state.stable_members().parameters)
+    state.load_optimizers(stored)
+    for path, scheduler in state.schedulers.items():
+        scheduler.load_state_dict(stored[path])
 
 
 def advances_of(scheduler_state: dict[str, Any]) -> int:

@@ -9,6 +9,7 @@ from torch import Tensor
 
 from convoy_worker.process.errors import Code, ScriptError, StateMismatch
 from convoy_worker.state.encoding import JSON_NAME
+from convoy_worker.state.optimizer_wrappers import with_inner_optimizers
 from convoy_worker.tensors.packing import Tensors, to_text
 
 # The key in the shared part of a state. Its value is a `Layouts` as JSON text. A state has it only
@@ -39,7 +40,10 @@ class ParameterGroups:
 
     def changes(self, parameters: NamedParameters) -> Layouts:
         layouts = self.layouts(parameters)
-        return {path: layout for path, layout in layouts.items() if layout != self.initial[path]}
+        changes = {path: layout for path, layout in layouts.items() if layout != self.initial[path]}
+        for path in changes:
+            require_one_list(self.optimizers[path])
+        return changes
 
     def restore(self, changes: Layouts, parameters: NamedParameters) -> None:
         """Leaves the groups' settings to `load_state_dict`."""
@@ -60,6 +64,18 @@ class ParameterGroups:
                 group["params"] = [by_name[name] for name in names]
             # `state_dict` fails on the moments of a parameter that is in no group.
             getattr(self.optimizers[path], "state", {}).clear()
+
+
+def require_one_list(optimizer: Any) -> None:
+    """`restore` can't give new groups to an inner optimizer that has a list of its own."""
+    groups = optimizer.param_groups
+    if any(member.param_groups is not groups for member in with_inner_optimizers(optimizer)):
+        raise ScriptError(
+            f"a step changes the parameter groups of {type(optimizer).__name__}, which can't be "
+            "restored because it does not share them with its inner optimizers",
+            hint="create all parameter groups at the start, and toggle requires_grad",
+            code=Code.UNSUPPORTED_FEATURE,
+        )
 
 
 def layout_of(optimizer: Any, names: dict[int, str]) -> list[list[str]]:
