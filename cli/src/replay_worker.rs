@@ -28,7 +28,6 @@ use convoy_replay::protocol::{
 use convoy_session::OUTPUT_VARIABLE;
 use tempfile::TempDir;
 
-use crate::arguments::FinishArguments;
 use crate::checkpoints::Checkpoint;
 use crate::job_locator::LocatedJob;
 use crate::script_check::has_gpu;
@@ -66,10 +65,11 @@ pub(crate) struct ReplayFlags {
 }
 
 impl ReplayFlags {
-    pub(crate) fn for_finish(arguments: &FinishArguments) -> Self {
+    /// The flags that [`LocalInputs`] needs for a job with a script.
+    pub(crate) fn for_script(python: Option<PathBuf>, spec_folder: Option<PathBuf>) -> Self {
         Self {
-            python: arguments.python.clone(),
-            spec_folder: arguments.spec_folder.clone(),
+            python,
+            spec_folder,
             ..Self::default()
         }
     }

@@ -11,7 +11,7 @@ const FOLDER: &str = "worker/python/convoy_worker/";
 const PREFIX: &str = "convoy_worker.";
 
 /// The packages and top-level modules, from the bottom up.
-const LAYERS: [&str; 13] = [
+const LAYERS: [&str; 14] = [
     "process",
     "patches",
     "tensors",
@@ -24,6 +24,7 @@ const LAYERS: [&str; 13] = [
     "loss",
     "ranks",
     "frameworks",
+    "finishing",
     "interface",
 ];
 

@@ -10,18 +10,19 @@ mod script_folder;
 mod written_files;
 
 use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
-use convoy_cli::failure::{EXIT_FAILURE, emit};
+use convoy_cli::failure::{EXIT_FAILURE, diagnose, emit};
 use convoy_cli::formatting::printable;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::JobSpec;
 use convoy_launch::run::has_rest_of_script;
 use convoy_output::eprint_line;
-use convoy_process::PARENT_PID_FLAG;
+use convoy_process::{PARENT_PID_FLAG, Signal};
 use convoy_proto::v1;
 use convoy_session::OUTPUT_VARIABLE;
 use convoy_setup::commands::shell_quote;
@@ -58,15 +59,22 @@ enum Ending {
 }
 
 pub(crate) fn finish(arguments: &FinishArguments) -> anyhow::Result<ExitCode> {
-    let finish = async |job: &LocatedJob| finish_job(job, arguments).await;
+    let finish = async |job: &LocatedJob| {
+        let spec = read_spec(job, arguments).await?;
+        let finished = finish_job(job, spec, arguments).await;
+        finished.map_err(|error| diagnose(&error).hint(retry_hint()).into())
+    };
     block_on(arguments.locator.with_job(&arguments.job, finish))
 }
 
-async fn finish_job(job: &LocatedJob, arguments: &FinishArguments) -> anyhow::Result<ExitCode> {
-    let mut spec = read_spec(job, arguments).await?;
+async fn finish_job(
+    job: &LocatedJob,
+    mut spec: JobSpec,
+    arguments: &FinishArguments,
+) -> anyhow::Result<ExitCode> {
     let kept = KeptFiles::find(job, &spec).await?;
     let kept = kept.with_context(|| format!("job {} has no checkpoint left", job.id))?;
-    let flags = ReplayFlags::for_finish(arguments);
+    let flags = ReplayFlags::for_script(arguments.python.clone(), arguments.spec_folder.clone());
     let inputs = LocalInputs::stage(job, &flags, arguments.code.as_deref(), &mut spec).await?;
     let numerics = job.jobs.ledger(&job.id).await?.numerics;
     let on_gpu = numerics.is_some_and(|class| class.on_gpu()) && !arguments.cpu && has_gpu();
@@ -163,13 +171,18 @@ async fn run_script(mut command: Command, interrupts: &mut Interrupts) -> anyhow
     let mut command = tokio::process::Command::from(command);
     let mut child = command.spawn().context("cannot start Python")?;
     tokio::select! {
-        // Ctrl-C ends the script too, which must not be reported as its failure.
-        biased;
         interrupt = interrupts.next() => {
             child.kill().await?;
             Ok(Ending::Interrupted(interrupt))
         }
-        status = child.wait() => Ok(Ending::Exited(status?)),
+        status = child.wait() => {
+            let status = status?;
+            // Ctrl-C reaches the script too, and may end it first.
+            if status.signal() == Some(Signal::INT.as_raw()) {
+                return Ok(Ending::Interrupted(Interrupt::Keyboard));
+            }
+            Ok(Ending::Exited(status))
+        }
     }
 }
 
@@ -186,13 +199,17 @@ fn keep_returned_weights(file: &Path, kept: &KeptFiles, has_succeeded: bool) -> 
     Ok(())
 }
 
-/// Explains an ending other than success, and returns the exit code.
-fn report(job: &LocatedJob, arguments: &FinishArguments, ending: Ending) -> ExitCode {
-    let id = &job.id;
+fn retry_hint() -> String {
     let words = std::env::args_os().skip(1);
     let words = Vec::from_iter(words.map(|word| shell_quote(&word.to_string_lossy())));
     let again = printable(&format!("convoy {}", words.join(" ")));
-    let retry = format!("the trained model is kept; `{again}` runs the rest of the script again");
+    format!("the job's checkpoints are kept; `{again}` runs the rest of the script again")
+}
+
+/// Explains an ending other than success, and returns the exit code.
+fn report(job: &LocatedJob, arguments: &FinishArguments, ending: Ending) -> ExitCode {
+    let id = &job.id;
+    let retry = retry_hint();
     match ending {
         Ending::Exited(status) if status.success() => ExitCode::SUCCESS,
         Ending::Exited(status) => {

@@ -9,7 +9,7 @@ use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
 const SCRIPT: &str = include_str!("finishing_main.py");
 const SPEC: &str = "name = 'train'\n[python]\nscript = 'train.py'\nmain = true\nedition = 2\n\
                     [training]\nepochs = 4\nglobal_batch = 16\ndata_shards = 1\n\
-                    best_by = 'val_loss'\nbest_is = 'lowest'\n\
+                    best_by = 'loss'\nbest_is = 'lowest'\n\
                     [checkpoints]\nfolder = 'checkpoints'\nkeep_best = 1\n";
 const RUN: &str = "run train.toml --workers 1";
 const RETURNED: &str = "fit() returned after 8 steps";
@@ -79,14 +79,32 @@ fn long_rest_that_fails_keeps_the_model_and_runs_again_with_the_jobs_code_or_new
 
     job.write("train.py", &SCRIPT.replace("data/", "edited/"));
     job.write("data/interrupt", "");
-    job.expect(
-        "finish train-1",
-        130,
-        &[RETURNED, "the trained model is kept"],
-    );
+    job.expect("finish train-1", 130, &[RETURNED, "checkpoints are kept"]);
     job.expect("finish train-1 --code .", 0, &[RETURNED, "result.txt"]);
     let described = job.expect("describe train-1", 0, &[]);
     assert!(!described.contains("convoy finish"), "{described}");
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_python_client_shows_the_output_and_the_failure_of_the_rest() {
+    let Some(job) = trainer_job(SCRIPT) else {
+        return;
+    };
+    job.write("data/fail", "");
+    let client = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/python");
+    let program = harness::binary("convoy");
+    job.run_python(&format!(
+        "
+import contextlib, io, os, sys, unittest
+sys.path.insert(0, '{client}')
+os.environ['PATH'] = os.path.dirname({program:?}) + os.pathsep + os.environ['PATH']
+import convoy
+failure = unittest.TestCase().assertRaisesRegex(convoy.JobFailed, 'convoy finish train-1')
+with contextlib.redirect_stdout(io.StringIO()) as printed, failure:
+    convoy.run('train.toml', workers=1).wait()
+assert '{RETURNED}' in printed.getvalue(), printed.getvalue()"
+    ));
 }
 
 #[test]

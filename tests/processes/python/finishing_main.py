@@ -20,7 +20,7 @@ class Module(lightning.LightningModule):
 
     def validation_step(self, batch, index):
         # This only rises, so the first epoch is the best.
-        self.log("val_loss", -self.training_step(batch, index))
+        self.log("val_loss", -nn.functional.cross_entropy(self.layer(batch[0]), batch[1]))
 
     def configure_optimizers(self):
         return torch.optim.SGD(self.parameters(), 0.1)
