@@ -43,12 +43,17 @@ handles! {
 }
 
 functions! {
-    // These two modules don't import torch.
+    // These three modules don't import torch.
+    mod "diagnostics.check_server" {
+        fn preload(script: &OsStr, on_gpu: bool);
+        fn serve() -> Vec<String>;
+    }
     mod "process.lifecycle" {
         fn require_torch(on_gpu: bool);
     }
     mod "process.needed_keys" {
         fn needed_keys() -> BTreeMap<String, String>;
+        fn suggest_step_form();
     }
     mod "interface" {
         fn import_script(
@@ -58,6 +63,7 @@ functions! {
             classes: Option<u32>,
             data_shards: u32,
         ) -> Replica;
+        fn finish_script(spec_json: String, result_json: String, on_gpu: bool) -> i64;
         fn create_checks(replica: &Replica) -> Checks;
         fn create_handover(replica: &Replica) -> Handover;
         fn create_trial(checks: &Checks) -> Trial;
@@ -71,6 +77,12 @@ functions! {
             image_shape: [usize; 3],
             fields: Vec<(&str, Vec<usize>, bool)>,
         ) -> BatchSource;
+    }
+    mod "data.trial_loaders" {
+        fn request_trial_loaders();
+    }
+    mod "diagnostics.source_scan" {
+        fn guess_main(script: &OsStr);
     }
     mod "tensors.compilation" {
         fn has_compiled() -> bool;
@@ -88,6 +100,8 @@ methods! {
     impl Replica as "training.replica.Replica" {
         // Loading.
         fn sample_counts() -> [u64; 2];
+        fn step_validation_samples() -> u64;
+        fn set_pass(steps: u64, last_shard_sizes: Vec<u64>);
         fn build(
             steps_per_epoch: u64,
             steps: u64,
@@ -96,10 +110,12 @@ methods! {
         ) -> Vec<TensorBuffer>;
         fn trained_sizes() -> Vec<u64>;
         fn warn(code: &str, headline: &str, hints: Vec<String>);
+        fn refusal() -> Option<String>;
+        fn enforce_refusals();
 
         // Data.
         fn request_batch(is_training: bool, epoch: u32, indexes: &[u64]) -> BatchSource;
-        fn request_draws(epoch: u32, position: u64) -> (BatchSource, Vec<u64>);
+        fn request_draws(epoch: u32, position: u64, samples: u64) -> (BatchSource, Vec<u64>);
         fn start_reading(source: &BatchSource);
         fn fetch(source: &BatchSource) -> Object;
         fn nanoseconds_per_batch() -> u64;
@@ -113,6 +129,8 @@ methods! {
         fn summarizes_outputs() -> bool;
         fn export_evaluation() -> TensorMemory;
         fn merge_evaluations(exports: Vec<Object>) -> NamedValues;
+        fn choose_metrics(names: Vec<String>, max_count: usize, max_bytes: usize) -> Vec<String>;
+        fn save_metrics(steps: u64, metrics: &[(String, f64)]);
         fn check_monitors(names: &[String]);
         fn finish_epoch(steps: u64, metrics: BTreeMap<&str, f64>);
 
@@ -152,6 +170,9 @@ methods! {
             traces_rank_zero: bool,
             exchange: Exchange,
         ) -> TrainedStep;
+        fn report_progress_to(link: Link);
+        fn sample_metrics() -> NamedValues;
+        fn step_metrics(shard: u32) -> Option<NamedValues>;
         fn last_failed_shard() -> Option<u32>;
         fn commit();
         fn skip();
@@ -230,6 +251,7 @@ methods! {
         fn start_fresh_process(probe: Snapshot);
         fn load_state(file: i32) -> String;
         fn compare(probe: Snapshot);
+        fn names_to_accept() -> Vec<String>;
         fn report() -> (String, Vec<String>, Vec<String>);
         fn batch_advice(
             source: &BatchSource,
