@@ -86,7 +86,10 @@ def write_event(event):
             if not name.endswith(("runtime", "second"))
         }
         values |= {"epoch": state.epoch, "step": state.global_step, "steps": state.max_steps}
-        values |= {"tokens": state.num_input_tokens_seen, "processes": args.world_size}
+        values["processes"] = args.world_size
+        # Older versions have already counted a step's first batch when it begins.
+        if event != "on_step_begin":
+            values["tokens"] = state.num_input_tokens_seen
         with Path("data/events").open("a") as file:
             print(json.dumps([event, vars(control), values]), file=file)
 

@@ -81,6 +81,8 @@ def main():
         callbacks=[Bell(), transformers.EarlyStoppingCallback(50)],
     )
     trainer.train()
+    if not Path("data/fetched").exists():
+        return
     fetched = transformers.AutoModelForImageClassification.from_pretrained("data/fetched")
     transformers.AutoImageProcessor.from_pretrained("data/fetched")
     torch.testing.assert_close(fetched.state_dict(), trainer.model.state_dict(), atol=1e-5, rtol=0)

@@ -63,8 +63,8 @@ fn long_hugging_face_script_runs_unchanged_with_the_results_of_its_trainer() {
     ];
     write_spec(&job, arguments, &lines);
     let run = "run train.toml --workers 1 --summary summary.json";
-    let text = job.expect(run, 0, &["not run", "Bell", "none of the code after"]);
-    for false_warning in ["but the spec", "is not saved in checkpoints"] {
+    let text = job.expect(run, 0, &["the rest of the script"]);
+    for false_warning in ["but the spec", "is not saved in checkpoints", "not run"] {
         assert!(!text.contains(false_warning), "{text}");
     }
     let reference = job.bench.summary();

@@ -10,7 +10,7 @@ import pytest
 import torch
 from convoy_worker.tensors.packing import unpack
 from support.forks import fork, wait_for
-from support.groups import Group
+from support.groups import Group, Worker
 from support.projects import assert_contains
 
 pytestmark = pytest.mark.usefixtures("transformers")
@@ -280,6 +280,35 @@ def test_check_accepts_the_script_and_finds_its_metrics(project):
     keys = project.choose("python.sampler", "python.load_best", "training.best_by")
     assert keys == {"python.sampler": True, "python.load_best": True, "training.best_by": "loss"}
     assert set(project.validate()["metrics"]) == {"loss", "accuracy", "by_position"}
+
+
+def test_long_generated_texts_give_the_metrics_of_the_trainer(project):
+    code = """
+class Generating(transformers.Seq2SeqTrainer):
+    _get_train_sampler = OrderedTrainer._get_train_sampler
+    def __init__(self, args, **options):
+        vars(args).update(predict_with_generate=True, generation_config=None)
+        vars(args).update(generation_max_length=8, generation_num_beams=2)
+        super().__init__(args=args, **options)
+def describe(prediction):
+    return {"rows": len(prediction.predictions), "sum": prediction.predictions.sum()}
+options["model"].config.pad_token_id = options["model"].generation_config.pad_token_id = 0
+options.update(kind=Generating, compute_metrics=describe)
+"""
+    assert_trains_as_its_trainer(write(project, LANGUAGE_MODEL + code, optim="sgd"))
+
+
+def test_ranks_have_their_own_models_and_share_a_dataset_that_is_a_list(project):
+    ranks = Worker(write(project).spec, None).replica.ranks
+    first, second = (ranks.get(index).state.root["loop"].trainer for index in range(2))
+    assert first.model is not second.model
+    assert first.train_dataset is second.train_dataset
+
+
+def test_start_of_a_worker_sends_no_evaluation_to_the_callbacks(project):
+    metrics = dict(Worker(write(project).spec, None).replica.sample_metrics())
+    assert set(metrics) == {"loss", "accuracy", "by_position"}
+    assert {event[0] for event in take_events()} == {"on_train_begin"}
 
 
 PLAIN = 'options["callbacks"] = [transformers.EarlyStoppingCallback(2)]\n'

@@ -31,6 +31,12 @@ CHECKPOINT = Patch(
     HUGGING_FACE_TRAINER,
     ("Trainer._save_checkpoint",),
 )
+MODEL_SAVING = Patch(
+    versions.TRANSFORMERS,
+    "Writes nothing in the evaluation from which a worker learns the names of the metrics.",
+    HUGGING_FACE_TRAINER,
+    ("Trainer.save_model",),
+)
 EVENTS = Patch(
     versions.TRANSFORMERS,
     "Collects the logged values, reports progress, and redirects the files of `on_save`.",

@@ -7,7 +7,6 @@ the same order. The Trainer and its callbacks see one process, as under `python 
 happens on every rank, with the same gradients, random numbers, logged loss and `control`.
 """
 
-import contextlib
 import inspect
 import sys
 from typing import Any
@@ -25,8 +24,12 @@ from convoy_worker.frameworks.hugging_face.forms import EPOCH_STOP_CHANGE
 from convoy_worker.frameworks.hugging_face.missing_loss import explaining_missing_loss
 from convoy_worker.frameworks.hugging_face.recipe import Schedule, evaluates
 from convoy_worker.frameworks.hugging_face.reporting import Reporter
-from convoy_worker.frameworks.hugging_face.split_evaluation import SplitEvaluation
+from convoy_worker.frameworks.hugging_face.split_evaluation import (
+    SplitEvaluation,
+    setting_attributes,
+)
 from convoy_worker.frameworks.hugging_face.trainer_state import Record
+from convoy_worker.patches import hugging_face as patches
 from convoy_worker.ranks.libraries.accelerate import showing_ranks
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
@@ -259,12 +262,15 @@ class Loop:
         trainer = self.trainer
         self.evaluation.is_sample = True
         self.reporter.begin_step()
-        # A callback may add metrics, but may also rely on steps that have not run.
-        with contextlib.suppress(Exception):
+        # Code that keeps the best model must not overwrite it with this one.
+        patches.replace_in(trainer, patches.MODEL_SAVING, lambda *_arguments, **_options: None)
+        with setting_attributes(trainer.callback_handler, {"callbacks": []}):
             trainer._evaluate(None, self.ignored_keys, skip_scheduler=True)
-        if self.reporter.metrics is None:
-            trainer.callback_handler.callbacks = []
-            trainer._evaluate(None, self.ignored_keys, skip_scheduler=True)
+        metrics = self.reporter.step_metrics() or {}
+        if self.script.training.get("best_by") in (None, *metrics):
+            return metrics
+        # A callback may add that metric.
+        trainer._evaluate(None, self.ignored_keys, skip_scheduler=True)
         return self.reporter.step_metrics() or {}
 
 

@@ -5,6 +5,7 @@ uses the same description to load a checkpoint into its own Trainer.
 import json
 from typing import Any
 
+import torch
 from torch import Tensor
 
 from convoy_worker.frameworks.callback_state import CallbackState
@@ -15,6 +16,7 @@ from convoy_worker.tensors.packing import from_text, to_text
 
 # The history is saved after every step, so this limit keeps the cost of a step from growing.
 MAX_HISTORY_ENTRIES = 2000
+NO_TEXT = torch.empty(0, dtype=torch.uint8, device="cpu")
 # `Record` saves the history. The others are set anew in each step, or depend on the process.
 IGNORED_ATTRIBUTES = [
     "state.log_history",
@@ -26,8 +28,9 @@ IGNORED_ATTRIBUTES = [
 
 def copier_for(script: Script | None, trainer: Any) -> TrainerCopier:
     originals = {"trainer": trainer, "model": trainer.model}
-    shared = [trainer.args.distributed_state, trainer.data_collator]
-    return TrainerCopier(script, originals, shared)
+    # A dataset may be a plain list.
+    data = [trainer.train_dataset, trainer.eval_dataset, trainer.data_collator]
+    return TrainerCopier(script, originals, shared=[trainer.args.distributed_state, *data])
 
 
 def state_of(copier: TrainerCopier, trainer: Any) -> dict[str, Any]:
@@ -55,14 +58,12 @@ class Record:
         self.has_evaluated = False
         # The latest epoch for which `on_epoch_begin` has run.
         self.started_epoch: int | None = None
-        # A copy of `log_history`, and the same as JSON. Most steps change neither.
+        # A copy of `log_history`, and the same with one line of JSON for each entry.
         self.history: list[Any] = []
-        self.encoded_history = from_text("[]")
+        self.encoded_history = NO_TEXT
 
     def state_dict(self) -> dict[str, Any]:
-        history = self.trainer.state.log_history
-        if history != self.history:
-            self.set_history(from_text(json.dumps(thinned(history), default=to_plain)))
+        self.encode_history()
         return {
             "metrics": self.metrics,
             "has_evaluated": self.has_evaluated,
@@ -74,13 +75,27 @@ class Record:
         self.metrics = state["metrics"]
         self.has_evaluated = state["has_evaluated"]
         self.started_epoch = state["started_epoch"]
-        self.set_history(state["history"])
+        self.replace_history(0, NO_TEXT, state["history"])
 
-    def set_history(self, encoded: Tensor) -> None:
-        """Even a running rank takes its history from the JSON, and so equals a restored one."""
-        self.encoded_history = encoded
-        self.history = json.loads(to_text(encoded))
-        self.trainer.state.log_history[:] = map(dict, self.history)
+    def encode_history(self) -> None:
+        """Encodes only the new entries, unless the earlier ones have changed."""
+        history = thinned(self.trainer.state.log_history)
+        count = len(self.history)
+        if history[:count] != self.history:
+            self.replace_history(0, NO_TEXT, to_lines(history))
+        elif len(history) > count:
+            self.replace_history(count, self.encoded_history, to_lines(history[count:]))
+
+    def replace_history(self, start: int, earlier_lines: Tensor, lines: Tensor) -> None:
+        """Even a running rank takes its entries from the JSON, and so equals a restored one."""
+        self.encoded_history = torch.cat([earlier_lines, lines])
+        self.history[start:] = map(json.loads, to_text(lines).splitlines())
+        self.trainer.state.log_history[start:] = map(dict, self.history[start:])
+
+
+def to_lines(entries: list[dict[str, Any]]) -> Tensor:
+    text = "".join(json.dumps(entry, default=to_plain) + "\n" for entry in entries)
+    return from_text(text) if text else NO_TEXT
 
 
 def thinned(history: list[dict[str, Any]]) -> list[dict[str, Any]]:
