@@ -158,6 +158,19 @@ def test_job_continues_from_a_checkpoint_of_the_trainer(project):
     assert "but the spec" not in assert_trains_as_its_trainer(project, steps=6).warnings()
 
 
+def test_checkpoint_from_within_an_epoch_is_refused_for_a_sampler_and_evaluations(project):
+    run_trainer(write(project, save_strategy="steps", save_steps=4))
+    write(project, resume_from_checkpoint="data/out/checkpoint-4").set(python={"sampler": True})
+    refusals = Worker(project.spec, None).replica.script.refusals.found
+    assert_contains(" ".join(refusals["resume_from_checkpoint"]), "sampler", "two evaluations")
+
+
+def test_evaluations_follow_the_spec_where_it_differs_from_the_trainer(project):
+    group = Group(write(project, eval_strategy="steps", eval_steps=2))
+    evaluated = [group.train(1).step_metrics() is not None for _ in range(6)]
+    assert evaluated == [False, False, True] * 2
+
+
 def test_spec_with_another_length_sets_the_schedule(project):
     expected = run_trainer(write(project, num_train_epochs=2))[1]
     group = Group(write(project, epochs=2)).train(6)

@@ -121,6 +121,23 @@ def declare_length(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule
         recipe.declare("training.evaluate_every_steps", interval or schedule.steps_per_pass)
     else:
         recipe.declare_length(steps, schedule.steps_per_pass, interval)
+    if schedule.first_step:
+        report_resumption(script, trainer, schedule)
+
+
+def report_resumption(script: Script, trainer: Any, schedule: Schedule) -> None:
+    """The job begins with a new pass over the data, and counts its steps from 0."""
+    script.notes.append(
+        f"the job continues from the Trainer's step {schedule.first_step} with a new pass over the "
+        "data. Convoy counts the steps from there"
+    )
+    if script.has_sampler and schedule.first_step % schedule.steps_per_pass:
+        script.refuse_unless_accepted(
+            "resume_from_checkpoint",
+            f"the checkpoint's step {schedule.first_step} is within an epoch, but the sampler's "
+            "order starts from its beginning",
+            "or resume from a checkpoint that was saved at the end of an epoch",
+        )
     if evaluates(script, trainer) and schedule.starts_between_evaluations():
         script.refuse_unless_accepted(
             "resume_from_checkpoint",
