@@ -42,7 +42,7 @@ fn check_trainer(script: &str, arguments: &str, environment: &str) {
 fn check_lightning(environment: &str) {
     let with_kills = "import kills\nkills.install(globals())\ndef main():";
     let script = include_str!("python/lightning_main.py").replace("def main():", with_kills);
-    check_trainer(&script, "--lr 0.1", environment);
+    check_trainer(&script, "--lr 0.1 --only-stopper", environment);
 }
 
 fn check_hugging_face(environment: &str) {

@@ -92,15 +92,15 @@ fn long_lightning_script_with_a_trainer_in_main_gets_the_weights_of_that_trainer
         "best_is = \"lowest\"",
     ];
     let by_steps = ["form = \"step\"", "steps = 10", "evaluate_every_steps = 2"];
-    for (arguments, lines) in [
-        ("--lr 0.1 --only-stopper", &by_epochs[..]),
-        ("--lr 0.1 --max-steps 10 --check-every 4", &by_steps),
+    for (arguments, lines, workers) in [
+        ("--lr 0.1 --only-stopper", &by_epochs[..], 2),
+        ("--lr 0.1 --max-steps 10 --check-every 4", &by_steps, 1),
     ] {
         let Some(job) = lightning_job() else {
             return;
         };
         write_spec(&job, arguments, lines);
-        let text = job.expect("run train.toml --workers 2", 0, &[]);
+        let text = job.expect(&format!("run train.toml --workers {workers}"), 0, &[]);
         assert!(!text.contains("but the spec"), "{text}");
         job.expect("fetch train-1 --out model.safetensors", 0, &[]);
         compare_with_trainer(&job, arguments);

@@ -48,6 +48,9 @@ LENGTHS = {
         "steps": 15,
         "evaluate_every_steps": 3,
     },
+    "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(save_top_k=-1, every_n_epochs=2)]": {
+        "keep_every": 2
+    },
     "OPTIONS['fast_dev_run'] = 2": {"epochs": 1},
     "OPTIONS['callbacks'] += [callbacks.StochasticWeightAveraging(0.1)]": {"epochs": 4},
     "OPTIONS.update(accumulate_grad_batches=2, devices=2)": {"global_batch": 16, "data_shards": 2},
@@ -116,6 +119,17 @@ def test_script_that_the_loss_form_would_change_asks_for_the_step_form(project, 
         load(project, NEEDS_STEP_FORM[reason], "loss")
     assert_contains(str(caught.value), reason, 'set python.form = "step"')
     assert needed()["form"] == "step"
+
+
+def test_long_plateau_scheduler_that_counts_steps_asks_for_the_step_form(project):
+    code = """
+def configure_optimizers(self):
+    optimizer = torch.optim.SGD(self.parameters())
+    plateau = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer)
+    return [optimizer], [{"scheduler": plateau, "interval": "step", "monitor": "val_loss"}]
+Module.configure_optimizers = configure_optimizers"""
+    project.write("lightning_trainer.py", code, "main()").set(python={"main": True, "edition": 2})
+    assert_contains(project.error(), "ReduceLROnPlateau follows a metric", 'python.form = "step"')
 
 
 def test_script_with_only_what_convoy_does_keeps_the_loss_form(project):

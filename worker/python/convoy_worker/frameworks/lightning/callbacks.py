@@ -53,7 +53,11 @@ def ranking_callback(trainer: Any) -> Any:
     return candidates[0] if candidates else None
 
 
-def declare_ranking(recipe: Recipe, trainer: Any) -> None:
+def declare_checkpoints(recipe: Recipe, trainer: Any) -> None:
+    """Declares the metric that selects the best epoch, and which checkpoints to keep."""
+    for callback in of_kind(trainer, "ModelCheckpoint"):
+        if callback.save_top_k == -1 and callback.monitor is None and callback.every_n_epochs:
+            need("checkpoints.keep_every", callback.every_n_epochs)
     ranking = ranking_callback(trainer)
     if ranking is None:
         return

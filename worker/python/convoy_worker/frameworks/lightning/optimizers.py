@@ -5,8 +5,9 @@ from typing import Any
 import torch
 
 from convoy_worker.frameworks.lightning.hooks import as_list, overrides
+from convoy_worker.frameworks.lightning.unsupported import can_use_step_form, require_step_form
 from convoy_worker.frameworks.lightning.validation import metric_name
-from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.script.script import Script
 from convoy_worker.state.schedules import follows_metric
 
@@ -39,7 +40,7 @@ def parse_automatic(script: Script, module: Any) -> tuple[Any, list[dict[str, An
     if "optimizer" not in entry:
         raise ScriptError('the dict that configure_optimizers() returns needs the key "optimizer"')
     unknown_keys = sorted(entry.keys() - ENTRY_KEYS)
-    script.warn_of("these keys of configure_optimizers() have no effect", unknown_keys)
+    warn_of_keys(script, "configure_optimizers()", unknown_keys)
     schedules = []
     for scheduler in as_list(entry.get("lr_scheduler")):
         schedules.append(parse_scheduler(script, scheduler, entry.get("monitor")))
@@ -53,14 +54,24 @@ def parse_scheduler(script: Script, given: Any, monitor: str | None) -> dict[str
     options = {"scheduler": given, "interval": "epoch", "frequency": 1, "monitor": monitor}
     if isinstance(given, dict):
         unknown_keys = sorted(given.keys() - options.keys())
-        script.warn_of("these keys of lr_scheduler have no effect", unknown_keys)
+        warn_of_keys(script, "lr_scheduler", unknown_keys)
         options = {key: given.get(key, default) for key, default in options.items()}
+        is_plateau = follows_metric(options["scheduler"])
+        needs_loop = options["interval"] == "step" if is_plateau else given.get("reduce_on_plateau")
+        if needs_loop and can_use_step_form(script):
+            require_step_form(f"the {type(options['scheduler']).__name__} follows a metric")
     if follows_metric(options["scheduler"]):
         options["monitor"] = metric_name(options["monitor"] or "loss")
     else:
         # Lightning ignores it too, and many scripts set it for every scheduler.
         options["monitor"] = None
     return options
+
+
+def warn_of_keys(script: Script, subject: str, keys: list[str]) -> None:
+    # A key that affects the Trainer makes a script need the "step" form, if it can use that.
+    code = Code.IGNORED_CODE if can_use_step_form(script) else Code.CHANGED_TRAINING
+    script.warn_of(f"these keys of {subject} have no effect", keys, code=code)
 
 
 def parse_manual(configured: Any) -> tuple[list[Any], list[Any]]:

@@ -71,7 +71,7 @@ class LightningRecipe:
         script = self.recipe.script
         if can_use_step_form(script):
             # `check_loss_form` has passed, so all other callbacks and arguments are harmless.
-            callbacks.declare_ranking(self.recipe, self.call.trainer)
+            callbacks.declare_checkpoints(self.recipe, self.call.trainer)
             stoppers = callbacks.of_kind(self.call.trainer, "EarlyStopping")
             patience = max(stoppers[0].patience, 1) if stoppers else None
             self.recipe.declare_optional("training.patience", patience)

@@ -138,7 +138,7 @@ class Schedule:
             recipe.declare_optional("training.precision", None)
         # EarlyStopping runs as a callback.
         recipe.declare_optional("training.patience", None)
-        callbacks.declare_ranking(recipe, self.trainer)
+        callbacks.declare_checkpoints(recipe, self.trainer)
 
     def has_mixed_bf16(self) -> bool:
         return PRECISIONS.get(str(self.template.call.options.get("precision"))) == "bf16"

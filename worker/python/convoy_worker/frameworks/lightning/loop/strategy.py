@@ -150,7 +150,10 @@ class RankStrategy(ParallelStrategy):
                 return mean_of_ranks(loss)
             if loss is None and any(weight.grad is not None for weight in parameters_of(optimizer)):
                 # Only this rank has skipped its batch. A GradScaler would skip its update too.
-                return torch.zeros((), device=self.root_device)
+                zero = torch.zeros((), device=self.root_device)
+                # A scaler creates its tensors when it first scales.
+                scaler = getattr(self.precision_plugin, "scaler", None)
+                return scaler.scale(zero) if scaler else zero
             return loss
 
         with self.gradients.updating(optimizer):
