@@ -326,6 +326,11 @@ def test_long_check_accepts_callbacks_that_keep_times(project):
     )
 
 
+def test_long_check_ignores_the_locks_of_a_metric_of_evaluate(project):
+    metric = "accuracy = type('Metric', (), {'__module__': 'evaluate.module', 'locks': 0})()"
+    assert write(project, metric, with_before("accuracy.locks += 1")).warnings() == ""
+
+
 def test_long_check_finds_a_log_that_a_new_rank_would_lack(project):
     code = "self.file = self.file if trainer.step else open('data/log', 'a')"
     assert_contains(write(project, with_before(code)).error(), "no attribute 'file'")

@@ -48,7 +48,7 @@ class TrainerCopier:
                 self.shared[f"cell {len(self.shared)} of {use.name}"] = use.variable.owner
         Rank.world.switch_hooks.append(lambda rank: self.variables.switch(rank.variables))
         if script:
-            script.ignored_objects += filter(kinds.is_log, self.shared.values())
+            script.ignored_objects += filter(changes_harmlessly, self.shared.values())
 
     def copy(self, replacements: Iterable[tuple[Any, Any]] = ()) -> dict[str, Any]:
         """Returns copies of the roots, and gives the current rank its own variables. Each of
@@ -184,6 +184,11 @@ class ObjectCopier:
             copied.register_hook(self.copy(hook))
         for hook in after:
             copied.register_post_accumulate_grad_hook(self.copy(hook))
+
+
+def changes_harmlessly(value: Any) -> bool:
+    """A metric of the package `evaluate` keeps new file locks after each use."""
+    return kinds.is_log(value) or kinds.is_from(type(value), ("evaluate",))
 
 
 def copies_itself(cls: type) -> bool:
