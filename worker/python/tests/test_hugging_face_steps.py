@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 import torch
+from convoy_worker.process.needed_keys import needed_keys
 from convoy_worker.tensors.packing import unpack
 from support.forks import fork, wait_for
 from support.groups import Group, Worker
@@ -229,6 +230,15 @@ options.update(kind=Scaling, callbacks=[Events()])
 def test_spec_for_fp16_has_no_precision_that_the_step_form_rejects(project):
     write(project, fp16=True).set(python={"sampler": True})
     assert not project.validate(["training.precision"])["needed_keys"]
+
+
+@pytest.mark.parametrize(
+    ("limit", "keys"), [(None, {"keep_every": "1"}), (2, {}), (5, {"keep_last": "5"})]
+)
+def test_job_keeps_the_checkpoints_that_the_trainer_would(project, limit, keys):
+    Worker(write(project, save_total_limit=limit).spec, None)
+    kept = {key: value for key, value in needed_keys().items() if key.startswith("checkpoints.")}
+    assert kept == {f"checkpoints.{key}": value for key, value in keys.items()}
 
 
 def test_batch_sampler_with_accumulation_gives_the_batches_of_the_trainer(project):

@@ -15,6 +15,10 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 
+# The default and the limit of `checkpoints.keep_last`. Must match `common/src/spec/checkpoints.rs`.
+DEFAULT_KEPT_CHECKPOINTS = 3
+MAX_KEPT_CHECKPOINTS = 16
+
 
 class Schedule(NamedTuple):
     """How the Trainer would train on its own. A *pass* is one of its epochs."""
@@ -49,12 +53,12 @@ def read_schedule(call: TrainerCall, loader: Any) -> Schedule:
 
 
 def evaluation_interval(arguments: Any, steps: int) -> int | None:
-    if arguments.eval_strategy != "steps":
-        return None
-    # A value below 1 is a fraction of all steps.
-    if arguments.eval_steps < 1:
-        return math.ceil(arguments.eval_steps * steps)
-    return int(arguments.eval_steps)
+    return in_steps(arguments.eval_steps, steps) if arguments.eval_strategy == "steps" else None
+
+
+def in_steps(interval: float, steps: int) -> int:
+    """An interval below 1 is a fraction of all `steps`."""
+    return math.ceil(interval * steps) if interval < 1 else int(interval)
 
 
 def resumed_steps(call: TrainerCall, steps: int) -> int:
@@ -109,6 +113,8 @@ def declare_recipe(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule
         declare_best_model(recipe, arguments)
     if recipe.script.form == "loss":
         declare_patience(recipe, trainer.callback_handler.callbacks)
+    if recipe.script.edition > 1:
+        suggest_kept_checkpoints(arguments, schedule)
 
 
 def declare_length(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule) -> None:
@@ -176,6 +182,25 @@ def declare_patience(recipe: Recipe, callbacks: list[Any]) -> None:
         recipe.script.warn(
             Code.CHANGED_TRAINING, "early_stopping_threshold has no effect: any improvement counts"
         )
+
+
+def suggest_kept_checkpoints(arguments: Any, schedule: Schedule) -> None:
+    """The rest of the script writes the Trainer's checkpoints from those that the job has kept."""
+    if arguments.save_strategy == "epoch":
+        interval = schedule.steps_per_pass
+    elif arguments.save_strategy == "steps":
+        interval = in_steps(arguments.save_steps, schedule.steps)
+    else:
+        return
+    # Convoy saves at the end of its epochs, which are the intervals between evaluations.
+    epochs, remainder = divmod(interval, schedule.evaluation_interval or schedule.steps_per_pass)
+    if remainder or not 0 < interval < schedule.steps:
+        return
+    if not arguments.save_total_limit:
+        need("checkpoints.keep_every", epochs)
+    elif arguments.save_total_limit * epochs > DEFAULT_KEPT_CHECKPOINTS:
+        count = min(arguments.save_total_limit * epochs, MAX_KEPT_CHECKPOINTS)
+        need("checkpoints.keep_last", count)
 
 
 def metric_name(name: str) -> str:
