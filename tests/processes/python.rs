@@ -5,6 +5,8 @@ mod edits;
 mod finishing;
 mod frameworks;
 mod hangs;
+mod hugging_face_steps;
+mod lightning_loop;
 mod loading;
 mod logged_values;
 mod output_files;
@@ -16,6 +18,7 @@ mod samplers;
 mod samples;
 mod shard_warnings;
 mod spares;
+mod trainer_loop;
 mod trainers;
 
 use std::{env, fs};

@@ -141,6 +141,8 @@ pub(crate) struct Plan {
     pub(crate) epochs: u32,
     /// Evaluations without improvement before early stopping.
     pub(crate) patience: Option<u32>,
+    /// The steps after which the job's script stops it, unless it ends before.
+    pub(crate) script_stop: Option<u64>,
     pub(crate) checkpoint_every_steps: Option<u32>,
     pub(crate) checkpoint_every_epochs: u32,
     pub(crate) checkpoint_every_us: Option<u64>,
@@ -220,6 +222,7 @@ impl Plan {
                 let mut random = Random::new(seed ^ 0x7061_7469);
                 random.chance(300).then(|| random.between(1, 2) as u32)
             },
+            script_stop: draw_script_stop(seed, steps),
             checkpoint_every_steps: random.chance(600).then_some(random.between(1, 5) as u32),
             checkpoint_every_us: None,
             has_rounding: random.chance(400),
@@ -255,6 +258,7 @@ impl Plan {
             samples: steps * 16,
             epochs: (600 / steps) as u32,
             patience: None,
+            script_stop: None,
             checkpoint_every_steps: Some(random.between(3, 30) as u32),
             has_stragglers: random.chance(300),
             step_us: 20_000,
@@ -381,6 +385,7 @@ impl Plan {
             samples: 60 * plan.global_batch,
             epochs: 4,
             patience: None,
+            script_stop: None,
             checkpoint_every_steps: plan.checkpoint_every_steps.map(|steps| 10 * steps),
             step_us: 500_000,
             fault_period_us: random.between(1_000_000, 70_000_000),
@@ -494,7 +499,7 @@ impl Plan {
 
     /// Variants of this plan, each with one simplification.
     pub(crate) fn shrink_candidates(&self) -> Vec<Self> {
-        let changes: [fn(&mut Self); 12] = [
+        let changes: [fn(&mut Self); 13] = [
             |plan| (plan.has_own_disks, plan.replaced_disks) = (false, 0),
             |plan| plan.cancelled_after_us = None,
             |plan| plan.fault_period_us = (plan.fault_period_us / 2).max(MIN_FAULT_PERIOD_US),
@@ -505,6 +510,7 @@ impl Plan {
             |plan| plan.checkpoint_every_epochs = 1,
             |plan| plan.checkpoint_every_us = None,
             |plan| plan.patience = None,
+            |plan| plan.script_stop = None,
             |plan| plan.epochs = 1,
             |plan| plan.min_workers = 1,
         ];
@@ -614,4 +620,11 @@ fn spec(name: &str, training: &str, min: u32, max: u32, checkpoints: &str) -> St
           "checkpoints": {{"folder": "/checkpoints", "keep_last": 2{checkpoints}}}
         }}"#
     )
+}
+
+/// Uses random numbers of its own, so that the rest of a seed's plan does not depend on it.
+fn draw_script_stop(seed: u64, steps_per_epoch: u64) -> Option<u64> {
+    let mut random = Random::new(seed ^ 0x7374_6f70);
+    let stops = random.chance(150);
+    stops.then(|| random.between(steps_per_epoch, 3 * steps_per_epoch))
 }

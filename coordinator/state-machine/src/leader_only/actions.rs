@@ -129,6 +129,8 @@ pub fn describe_outcome(job: &Job) -> String {
 fn describe_training(job: &Job, checkpoint: StepIndex) -> String {
     let (trained, planned) = (job.epochs(), job.spec.epochs());
     let epochs = match trained < planned {
+        // The script itself may have stopped the job.
+        true if job.spec.runs_trainer_loop() => format!("{trained} of {planned} epochs"),
         true => {
             format!("{trained} of {planned} epochs (no further improvement)")
         }

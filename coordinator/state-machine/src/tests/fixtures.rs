@@ -395,12 +395,21 @@ pub(super) struct Scenario {
 impl Scenario {
     /// The job is waiting, and node `a` has two free slots.
     pub(super) fn submitted() -> Self {
+        Self::submitted_with(spec())
+    }
+
+    pub(super) fn submitted_with(spec: StoredSpec) -> Self {
         let mut scenario = Self {
             cluster: Cluster::default(),
             id: job("digits-1"),
         };
         scenario.apply_ok(register("a", 1, 2));
-        scenario.apply_ok(submit(1, 2));
+        let command = Command::SubmitJob {
+            request: Default::default(),
+            spec,
+            workers: 2,
+        };
+        scenario.apply_ok(command.from_client("cli", 1));
         scenario
     }
 

@@ -101,3 +101,37 @@ fn rollback_to_step_zero_resets_the_count_of_dropped_epochs() {
     assert_eq!(scenario.job().forgotten_epochs, 0);
     assert_eq!(scenario.job().reached(), StepIndex(0));
 }
+
+#[test]
+fn trainer_loop_may_have_unequal_epochs_that_measure_nothing() {
+    let unmeasured = |epoch: u32| Evaluation {
+        samples: 0,
+        epoch: Some(EpochSums {
+            epoch: EpochIndex(epoch),
+            samples: 640 + u64::from(epoch % 2),
+            hash_sum: 7,
+        }),
+        ..evaluation(STEPS_PER_EPOCH * u64::from(epoch + 1), 0)
+    };
+    let mut scenario = Scenario::training();
+    let by = worker0_fence(&scenario.id, 1);
+    let record = |epoch| Command::RecordEvaluation {
+        by: by.clone(),
+        evaluation: unmeasured(epoch),
+    };
+    assert!(scenario.cluster.apply(record(0)).is_err());
+
+    let mut json = serde_json::to_value(spec()).unwrap();
+    json["runs_trainer_loop"] = true.into();
+    scenario = Scenario::submitted_with(serde_json::from_value(json).unwrap());
+    scenario.apply_ok(place_workers(&job("digits-1"), &[("a", 0), ("a", 1)]));
+    scenario.apply_ok(Command::FormGeneration(formation(scenario.job(), 1, 0)));
+    let version = ClusterVersion::ELASTIC;
+    scenario.apply_ok(Command::SetClusterVersion { version });
+    let (by, start) = (by.clone(), None);
+    scenario.apply_ok(Command::GenerationStarted { by, start });
+    for epoch in 0..u32::try_from(MAX_EVALUATIONS).unwrap() + 3 {
+        scenario.apply_ok(record(epoch));
+    }
+    assert_eq!(scenario.job().forgotten_epochs, 3);
+}

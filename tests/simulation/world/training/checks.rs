@@ -265,11 +265,11 @@ impl JobChecker {
             let reason = convoy_state_machine::actions::describe_outcome(job);
             return violated(format!("the job is {}: {reason}", job.phase));
         };
-        let course = self.toy.course;
         let mut best = BestEvaluation::default();
         let mut evaluations = job.evaluations.iter();
         let last = evaluations.find(|evaluation| {
             best.record(evaluation.correct);
+            let course = self.toy.course_after(evaluation.step);
             course.phase_after_evaluation(evaluation.step, best) == Phase::Finish
         });
         if last.map(|last| last.step) != Some(checkpoint) || evaluations.next().is_some() {
@@ -277,12 +277,12 @@ impl JobChecker {
         }
         let recorded = job.ledger();
         let ledger = Ledger {
-            script_may_stop: false,
-            seed: 0,
             fork: None,
             samples: recorded.samples,
             is_resampled: false,
             may_end_early: plan.patience.is_some(),
+            script_may_stop: plan.script_stop.is_some(),
+            seed: plan.seed,
             global_batch: plan.global_batch,
             data_shards: plan.data_shards,
             epochs: plan.epochs,

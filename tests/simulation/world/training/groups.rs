@@ -273,8 +273,10 @@ impl World {
             true => 0,
             false => state.samples,
         };
+        let course = self.toy.course_after(step);
         let replica = self.replica(process);
         replica.state = state;
+        replica.agenda.set_timeline(course);
         replica.agenda.restore(*parent, step, samples, state.best);
         let snapshot = replica.snapshot();
         self.hand_over(process, Activity::HandingOver, Some(snapshot))
@@ -358,6 +360,7 @@ impl World {
         snapshot: StateSnapshot,
     ) -> CheckResult {
         let keeps_own = self.is_mutated(Mutation::StateIsNotHandedOver);
+        let course = self.toy.course_after(snapshot.position.step);
         let replica = self.replica(process);
         let Some(group) = replica.group.clone() else {
             return Ok(());
@@ -371,6 +374,7 @@ impl World {
         if !keeps_own {
             replica.state = snapshot.state;
         }
+        replica.agenda.set_timeline(course);
         replica.agenda.set_position(generation, snapshot.position);
         replica.last_evaluation = snapshot.last_evaluation;
         if group.start.is_some() {

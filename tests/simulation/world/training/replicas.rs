@@ -573,6 +573,7 @@ impl World {
         let step = replica.agenda.position().step;
         let partial = std::mem::take(&mut replica.partial_step);
         replica.state = toy.apply_step(partial.applied_to(replica.state), step, sums);
+        replica.agenda.set_timeline(toy.course_after(step.next()));
         replica.agenda.on_step_completed(sums.writers);
         let group = replica.group.as_ref();
         let members = group.map_or(1, |group| group.members.world_size);
@@ -580,7 +581,7 @@ impl World {
             replica.pending_switch = replica.next.take();
         }
         let (position, state) = (replica.agenda.position(), replica.state);
-        if position.phase == Phase::Evaluate && !toy.is_epoch_complete(state) {
+        if position.phase == Phase::Evaluate && !toy.is_epoch_complete(state, position.step) {
             return violated(format!(
                 "after {} steps an epoch took {} samples, or not each once",
                 position.step, state.samples
@@ -602,7 +603,9 @@ impl World {
             let samples = sums.samples;
             return violated(format!("an evaluation looked at {samples} samples"));
         }
-        let completed = toy.course.completed_epoch(position.step);
+        let completed = toy
+            .course_after(position.step)
+            .completed_epoch(position.step);
         let epoch = EpochSums {
             epoch: completed.expect("an epoch is evaluated at its end"),
             samples: replica.state.samples,

@@ -128,7 +128,7 @@ impl World {
         due: DueCheckpoint,
     ) -> CheckResult {
         let boundary @ (generation, step) = (due.position.generation, due.position.step);
-        let (now_us, course) = (self.now_us, self.toy.course);
+        let (now_us, course) = (self.now_us, self.toy.course_after(step));
         let ends_epoch = course.completed_epoch(step).is_some();
         let replica = self.replica(process);
         let is_writing = replica.is_writing;

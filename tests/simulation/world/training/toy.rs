@@ -6,8 +6,9 @@ use std::num::{NonZeroU32, NonZeroU64};
 
 use convoy_common::ids::{Attempt, EpochIndex, Rank, ShardIndex, StepIndex};
 use convoy_common::ledger::EpochSums;
-use convoy_common::order::{SampleOrder, dataset_hash_sum, hash_u64, sample_hash};
+use convoy_common::order::{SampleOrder, hash_u64, sample_hash};
 use convoy_common::partition::{EpochPlan, part};
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::timeline::{BestEvaluation, JobTimeline};
 
 use super::plan::{Mutation, Plan};
@@ -93,14 +94,14 @@ pub(crate) struct ToyJob {
     step_reductions: u32,
     has_rounding: bool,
     adds_floats: bool,
-    /// The `(samples, hash_sum)` of a complete epoch.
-    epoch_totals: (u64, u64),
+    script_stop: Option<StepIndex>,
 }
 
 impl ToyJob {
     pub(crate) fn new(plan: &Plan) -> Self {
         let epoch_plan = EpochPlan::new(plan.samples, plan.global_batch, plan.data_shards);
         let epoch_plan = epoch_plan.expect("plans are drawn so that shards are large enough");
+        let total_steps = epoch_plan.steps() * u64::from(plan.epochs);
         let every_steps = plan.checkpoint_every_steps.map(u64::from);
         Self {
             seed: plan.seed,
@@ -116,7 +117,10 @@ impl ToyJob {
             step_reductions: plan.step_reductions,
             has_rounding: plan.has_rounding,
             adds_floats: plan.mutation == Some(Mutation::FloatSums),
-            epoch_totals: (plan.samples, dataset_hash_sum(plan.samples)),
+            script_stop: plan
+                .script_stop
+                .filter(|step| *step < total_steps)
+                .map(StepIndex),
         }
     }
 
@@ -209,20 +213,23 @@ impl ToyJob {
         }
     }
 
-    /// The sample totals of the epoch that ends at `step`.
-    pub(crate) fn epoch_sums(&self, step: StepIndex) -> EpochSums {
-        let (samples, hash_sum) = self.epoch_totals;
-        let epoch = self.course.completed_epoch(step);
-        EpochSums {
-            epoch: epoch.expect("an epoch ends there"),
-            samples,
-            hash_sum,
+    /// The timeline that follows from the state after `step` steps.
+    pub(crate) fn course_after(&self, step: StepIndex) -> JobTimeline {
+        match self.script_stop == Some(step) {
+            true => self.course.stopped_after(step),
+            false => self.course,
         }
     }
 
-    /// Whether `state` has consumed each sample of its epoch exactly once.
-    pub(crate) fn is_epoch_complete(&self, state: ToyState) -> bool {
-        (state.samples, state.hash_sum) == self.epoch_totals
+    /// The sample totals of the epoch that ends at `step`.
+    pub(crate) fn epoch_sums(&self, step: StepIndex) -> EpochSums {
+        SamplePlan::from_passes(self.epoch_plan, self.course.epochs).sums_until(step, self.seed)
+    }
+
+    /// Whether `state` has consumed each sample of the epoch that ends at `step` exactly once.
+    pub(crate) fn is_epoch_complete(&self, state: ToyState, step: StepIndex) -> bool {
+        let sums = self.epoch_sums(step);
+        (state.samples, state.hash_sum) == (sums.samples, sums.hash_sum)
     }
 
     /// A member's part of an evaluation.

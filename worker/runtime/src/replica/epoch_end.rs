@@ -82,3 +82,49 @@ impl EpochEnd {
         names.iter().zip(values(&self.counts)).map(metric).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use convoy_common::ids::EpochIndex;
+    use convoy_common::spec::BestIs;
+
+    use super::*;
+
+    fn epoch_end(samples: u64, correct: u64, metrics: Vec<f64>) -> EpochEnd {
+        EpochEnd {
+            step: StepIndex(5),
+            counts: EvaluationCounts {
+                samples,
+                correct,
+                loss: NO_LOSS,
+                metrics,
+            },
+            validation: None,
+            skipped: None,
+            sums: EpochSums {
+                epoch: EpochIndex(0),
+                samples: 0,
+                hash_sum: 0,
+            },
+        }
+    }
+
+    #[test]
+    fn accuracy_in_percent_ranks_epochs_by_the_reported_value() {
+        let names = [ACCURACY.to_owned()];
+        let ranking = RankingMetric {
+            metric: ACCURACY.to_owned(),
+            direction: BestIs::Highest,
+        };
+        let score = |correct, metrics| epoch_end(100, correct, metrics).score(&names, &ranking);
+        // Half a percent looks like the fraction 0.5.
+        assert!(score(50, vec![0.5]) < score(20, vec![20.0]));
+        assert_eq!(score(50, Vec::new()), None);
+    }
+
+    #[test]
+    fn epoch_without_a_validation_has_no_metrics() {
+        let names = [ACCURACY.to_owned(), "f1".to_owned()];
+        assert!(epoch_end(0, 0, vec![f64::NAN]).metrics(&names).is_empty());
+    }
+}
