@@ -26,6 +26,7 @@ use convoy_process::{PARENT_PID_FLAG, Signal};
 use convoy_proto::v1;
 use convoy_session::OUTPUT_VARIABLE;
 use convoy_setup::commands::shell_quote;
+use tempfile::{NamedTempFile, TempDir};
 
 use super::block_on;
 use crate::arguments::FinishArguments;
@@ -85,17 +86,16 @@ async fn finish_job(
 
     // From here on, an interrupt lets this process delete its large temporary files.
     let mut interrupts = Interrupts::listen()?;
-    let temporary = tempfile::tempdir().context("cannot create a temporary folder")?;
+    let temporary = temporary_folder(&kept)?;
     let returned_weights = temporary.path().join("returned.safetensors");
     let result_file = tokio::select! {
         file = job_result::write(job, &spec, temporary.path(), &returned_weights) => file?,
         interrupt = interrupts.next() => return Ok(report(job, arguments, Ending::Interrupted(interrupt))),
     };
-    convoy_files::ensure_folder(&kept.folder.join(RECORD_FOLDER))?;
     command.env(OUTPUT_VARIABLE, &kept.folder);
     command.args(["finish", "--result-file"]).arg(result_file);
     command.args(on_gpu.then_some("--gpu"));
-    add_spec(&mut command, &spec, temporary.path())?;
+    let _spec_file = add_spec(&mut command, &spec)?;
     let log = WriteLog::start(temporary.path(), &mut command);
 
     // The Python client looks for the start of this line.
@@ -153,13 +153,20 @@ async fn read_spec(job: &LocatedJob, arguments: &FinishArguments) -> anyhow::Res
     Ok(spec)
 }
 
-/// Writes the spec into `folder`, and passes it to the worker.
-fn add_spec(command: &mut Command, spec: &JobSpec, folder: &Path) -> anyhow::Result<()> {
-    let (file, json) = (folder.join("spec.json"), spec.to_json()?);
-    // The spec may have secrets in `[env]`.
-    convoy_files::replace_private(&file, |file| file.write_all(json.as_bytes()))?;
-    command.arg("--spec-file").arg(file);
-    Ok(())
+/// The folder holds whole checkpoints, for which the system's temporary folder may be too small.
+fn temporary_folder(kept: &KeptFiles) -> anyhow::Result<TempDir> {
+    let parent = kept.folder.join(RECORD_FOLDER);
+    convoy_files::ensure_folder(&parent)?;
+    tempfile::tempdir_in(&parent).with_context(|| format!("cannot create a folder in {parent:?}"))
+}
+
+/// Passes the spec to the worker in a file that only this user can read, since the spec may have
+/// secrets in `[env]`.
+fn add_spec(command: &mut Command, spec: &JobSpec) -> anyhow::Result<NamedTempFile> {
+    let file = NamedTempFile::new().context("cannot create a temporary file")?;
+    fs::write(file.path(), spec.to_json()?).context("cannot write a temporary file")?;
+    command.arg("--spec-file").arg(file.path());
+    Ok(file)
 }
 
 /// Runs the script with this process's standard streams.

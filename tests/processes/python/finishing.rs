@@ -52,6 +52,10 @@ fn long_run_continues_the_script_once_and_only_after_the_last_epoch() {
     let again = job.expect(&resume, 0, &["already finished"]);
     assert!(!again.contains(RETURNED), "{again}");
 
+    // Only the best and the last checkpoint are essential.
+    fs::remove_dir_all(job.path("checkpoints/train-1/step-00000006")).unwrap();
+    job.expect("finish train-1", 0, &[RETURNED, "checkpoint after step 6"]);
+
     // The job keeps its own copy of the files.
     fs::remove_dir_all(job.path("out")).unwrap();
     job.expect("fetch train-1 --files --out data/fetched", 0, &[]);

@@ -4,9 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use convoy_common::spec::{BestIs, JobSpec};
+use convoy_cli::failure::{emit, error_line};
+use convoy_common::diagnostic::Diagnostic;
+use convoy_common::spec::JobSpec;
 use convoy_inputs::Progress;
-use convoy_proto::v1;
 use convoy_status::Evaluation;
 use serde_json::{Map, Value, json};
 
@@ -25,21 +26,7 @@ pub(super) async fn write(
     folder: &Path,
     returned_weights: &Path,
 ) -> anyhow::Result<PathBuf> {
-    // If the final checkpoint was lost, an earlier one must not take its place.
-    from_job::check_not_lost(&job.view, CheckpointChoice::default())?;
-    let mut checkpoints = Vec::new();
-    for manifest in needed_checkpoints(&job.view, spec.checkpoints.keep_best.unwrap_or(0)) {
-        let checkpoint =
-            from_job::read(job, CheckpointChoice::at(manifest.step), |_| Ok(())).await?;
-        let file = folder.join(format!("step-{}.safetensors", manifest.step));
-        write_state(&checkpoint, &file)?;
-        checkpoints.push(json!({
-            "step": manifest.step,
-            "epoch": manifest.epoch,
-            "file": file,
-            "is_best": manifest.best,
-        }));
-    }
+    let checkpoints = write_checkpoints(job, folder).await?;
     let last = job
         .view
         .checkpoints
@@ -67,32 +54,33 @@ pub(super) async fn write(
     Ok(file)
 }
 
-/// The last checkpoint and the `keep_best` best ones, by step.
-fn needed_checkpoints(view: &v1::JobView, keep_best: u32) -> Vec<&v1::Manifest> {
-    let mut ranked = Vec::new();
-    for manifest in &view.checkpoints {
-        let mut evaluations = view.evaluations.iter();
-        let evaluation = evaluations.find(|evaluation| evaluation.step == manifest.step);
-        if let Some(score) = evaluation.and_then(score) {
-            ranked.push((score, manifest.step));
-        }
+/// Writes every checkpoint that the job has kept, since the Trainer may have saved any of them.
+async fn write_checkpoints(job: &LocatedJob, folder: &Path) -> anyhow::Result<Vec<Value>> {
+    // If the final checkpoint was lost, an earlier one must not take its place.
+    from_job::check_not_lost(&job.view, CheckpointChoice::default())?;
+    let last_step = job.view.checkpoints.last().map(|last| last.step);
+    let mut entries = Vec::new();
+    for manifest in &job.view.checkpoints {
+        let step = manifest.step;
+        let checkpoint = match from_job::read(job, CheckpointChoice::at(step), |_| Ok(())).await {
+            Ok(checkpoint) => checkpoint,
+            Err(error) if manifest.best || Some(step) == last_step => return Err(error),
+            Err(error) => {
+                let headline = format!("the script does not get the checkpoint after step {step}");
+                emit(&Diagnostic::note(headline).cause(error_line(&error)));
+                continue;
+            }
+        };
+        let file = folder.join(format!("step-{step}.safetensors"));
+        write_state(&checkpoint, &file)?;
+        entries.push(json!({
+            "step": step,
+            "epoch": manifest.epoch,
+            "file": file,
+            "is_best": manifest.best,
+        }));
     }
-    ranked.sort_by(|(left, _), (right, _)| right.total_cmp(left));
-    ranked.truncate(keep_best as usize);
-    let last_step = view.checkpoints.last().map(|last| last.step);
-    let is_needed = |manifest: &&v1::Manifest| {
-        let is_ranked = ranked.iter().any(|(_, step)| *step == manifest.step);
-        is_ranked || manifest.best || Some(manifest.step) == last_step
-    };
-    view.checkpoints.iter().filter(is_needed).collect()
-}
-
-/// The value that ranks an evaluation; higher is better.
-fn score(evaluation: &v1::Evaluation) -> Option<f64> {
-    let evaluation = Evaluation::from(evaluation.clone());
-    let value = evaluation.results.first()?.test?;
-    let is_lowest_best = evaluation.best_is.as_deref() == Some(BestIs::Lowest.name());
-    Some(if is_lowest_best { -value } else { value })
+    Ok(entries)
 }
 
 async fn evaluations(job: &LocatedJob) -> anyhow::Result<Vec<Value>> {
@@ -120,33 +108,4 @@ async fn all_metrics(job: &LocatedJob, listing: &Listing, step: u64) -> Option<V
     newest.download(job, &mut spool, &progress).await.ok()?;
     let mut file: Value = serde_json::from_reader(std::io::BufReader::new(spool)).ok()?;
     Some(file.get_mut("metrics")?.take())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn script_gets_the_last_checkpoint_and_the_best_ones() {
-        let mut view = v1::JobView::default();
-        for (step, correct) in [(10, 7), (20, 9), (30, 2), (40, 3), (50, 1)] {
-            view.checkpoints.push(v1::Manifest {
-                step,
-                best: step == 20,
-                ..Default::default()
-            });
-            view.evaluations.push(v1::Evaluation {
-                step,
-                correct,
-                samples: 10,
-                ..Default::default()
-            });
-        }
-        let steps = |keep_best| {
-            let needed = needed_checkpoints(&view, keep_best);
-            Vec::from_iter(needed.iter().map(|manifest| manifest.step))
-        };
-        assert_eq!(steps(0), [20, 50]);
-        assert_eq!(steps(2), [10, 20, 50]);
-    }
 }
