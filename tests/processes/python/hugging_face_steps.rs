@@ -34,7 +34,7 @@ def main():";
 #[ignore = "starts PyTorch after each kill"]
 fn long_callbacks_give_one_hash_on_one_worker_and_on_three_with_kills_and_a_pause() {
     let script = include_str!("hugging_face_callbacks.py").replace("def main():", CUSTOMIZATION);
-    let packages = ["trainer-packages", "example-packages"];
+    let packages = ["trainer-packages", "example-packages", "torchvision"];
     let Some(job) = ScriptJob::new(&script).and_then(|job| job.with_packages(&packages)) else {
         return;
     };

@@ -15,7 +15,7 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 
-# The default and the limit of `checkpoints.keep_last`. Must match `common/src/spec/checkpoints.rs`.
+# The default and the limit of `checkpoints.keep_last`. Must match those in `common/src`.
 DEFAULT_KEPT_CHECKPOINTS = 3
 MAX_KEPT_CHECKPOINTS = 16
 
