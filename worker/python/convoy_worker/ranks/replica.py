@@ -75,7 +75,9 @@ class RankReplica(TrainerLoopReplica):
         # A script in the "loss" form defines `loss()`; `Shorthand` supplies `setup()` and `step()`.
         self.shorthand = Shorthand(self) if self.script.form == "loss" else None
         self.connect_hooks()
-        warn_of_global_ranks(self.script.modules())
+        # A Trainer's script sees one process, as it does without Convoy.
+        if not self.script.runs_trainer_loop:
+            warn_of_global_ranks(self.script.modules())
         optimizer_hooks.install(self)
 
     def build_model(self) -> dict[str, Any]:
