@@ -252,7 +252,10 @@ fn new_starts_python_once_and_chooses_the_keys_afresh_for_another_form() {
         needing(&[("python.main", "true"), ("training.seed", "1")]),
         needing(&[("python.clip_norm", "1.0"), ("training.data_shards", "8")]),
         needing(&[("python.form", "\"step\""), ("training.patience", "2")]),
-        needing(&[("checkpoints.keep_best", "3")]),
+        needing(&[
+            ("checkpoints.keep_best", "3"),
+            ("checkpoints.keep_every", "2")
+        ]),
     ));
     let text = project.expect("new train.py", 0, "the rest of the script");
     assert!(!text.contains("clip_norm"), "{text}");
@@ -260,6 +263,7 @@ fn new_starts_python_once_and_chooses_the_keys_afresh_for_another_form() {
     assert_eq!(spec.data_shards(), 2);
     assert_eq!(spec.training.patience, None);
     assert_eq!(spec.checkpoints.keep_best, Some(3));
+    assert_eq!(spec.checkpoints.keep_every, Some(2));
     let servers = fs::read_to_string(project.dir.path().join("servers.txt")).unwrap();
     assert_eq!(BTreeSet::from_iter(servers.lines()).len(), 1);
 }

@@ -27,7 +27,7 @@ pub(super) fn for_script(report: &ScriptReport, chosen: &ChosenKeys) -> String {
         let count = chosen.get(KEEP_BEST).and_then(|count| count.parse().ok());
         table += &keep_best_line(count.unwrap_or(1).clamp(1, MAX_KEPT_CHECKPOINTS));
     }
-    table
+    table + &chosen.lines("checkpoints")
 }
 
 fn keep_best_line(count: u32) -> String {

@@ -26,7 +26,7 @@ const FROM_TRAINER: Option<&str> = Some("from the script's Trainer");
 
 /// Each key that a script can choose, with the comment for its line in the spec. Keys without a
 /// comment are already part of the spec template, so `lines` skips them.
-const KEYS: [(&str, Option<&str>); 19] = [
+const KEYS: [(&str, Option<&str>); 21] = [
     (
         MAIN,
         Some("the script runs as __main__ until its Trainer starts training"),
@@ -61,6 +61,8 @@ const KEYS: [(&str, Option<&str>); 19] = [
     (BEST_BY, FROM_TRAINER),
     ("training.best_is", FROM_TRAINER),
     (KEEP_BEST, None),
+    ("checkpoints.keep_every", FROM_TRAINER),
+    ("checkpoints.keep_last", FROM_TRAINER),
 ];
 
 /// The TOML values of the keys that the script has asked for.
