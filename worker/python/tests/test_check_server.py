@@ -1,5 +1,6 @@
 """The check of `convoy new` imports slow libraries once, and starts real loader processes."""
 
+import importlib
 import json
 import os
 import socket
@@ -208,3 +209,10 @@ def test_check_removes_only_the_log_folders_that_it_has_created(project, lightni
     assert serve(project, "") == [0, 0], OUTPUT.read_text()
     assert os.listdir("logs/run") == ["version_0"]
     assert Path("data/download/version_1").is_dir()
+
+
+def test_server_loads_without_torch():
+    for name in [name for name in sys.modules if name.startswith("convoy_worker.")]:
+        del sys.modules[name]
+    sys.modules["torch"] = None
+    importlib.import_module("convoy_worker.diagnostics.check_server")

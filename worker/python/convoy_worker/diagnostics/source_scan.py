@@ -14,7 +14,6 @@ from pathlib import Path
 from convoy_worker.process.job_code import code_folder
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.sources import is_installed
-from convoy_worker.script.takeover import has_trainer_call
 
 # These take long to import, and work the same if they are imported before Convoy patches torch.
 # Each process of a check imports other libraries itself, and so sees what they draw at random.
@@ -138,8 +137,9 @@ def guess_main(script: str) -> None:
     """Asks for `python.main` if the script clearly needs it. A script that may have been ported to
     Convoy is left to `Script`, which decides after the import.
     """
-    # That module imports torch.
+    # These modules import torch.
     from convoy_worker.script.contract import PORTED_FUNCTIONS
+    from convoy_worker.script.takeover import has_trainer_call
 
     source = Path(script).read_bytes()
     try:
