@@ -85,6 +85,7 @@ def run(spec: dict[str, Any], result: dict[str, Any], on_gpu: bool) -> int:
     # This is the seed of a worker's import, so that random splits are the same as there.
     Seeder(spec["training"]["seed"]).seed("import")
     code = 0
+    finisher.result.training_files.watch()
     try:
         finisher.run(lambda: loader.exec_module(module))
     except SystemExit as request:
@@ -94,6 +95,8 @@ def run(spec: dict[str, Any], result: dict[str, Any], on_gpu: bool) -> int:
     except Exception as error:  # noqa: BLE001 - Python would print it too
         print_traceback(error)
         code = 1
+    finally:
+        finisher.result.restore_files()
     # Python waits for the script's threads, such as an upload, but a worker's exit does not.
     threading._shutdown()  # type: ignore[attr-defined]
     if finisher.call is None:

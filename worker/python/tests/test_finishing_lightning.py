@@ -245,3 +245,23 @@ def test_failures_of_the_rest_are_reported(project):
     output = failure_of(script("model.extra = torch.nn.Linear(1, 1)", fit=catching))
     assert_contains(output, "state_dict keys differ")
     assert not Path("rest/went on").exists()
+
+
+def test_start_of_the_rest_keeps_the_files_that_training_has_written(project):
+    code = """
+class Notes(pl.Callback):
+    def on_train_start(self, trainer, module):
+        Path("epochs.csv").write_text("epoch\\n")
+        Path("dated.log").write_text(f"{os.getpid()}\\n")
+
+    def on_train_epoch_end(self, trainer, module):
+        for name in ("epochs.csv", "dated.log"):
+            with open(name, "a") as file:
+                print(trainer.current_epoch, file=file)
+
+callbacks.append(Notes())"""
+    job = Job(project, script(code), "step").train()
+    Path("worker").rename("rest")
+    assert_contains(job.finish(), "dated.log.train-1")
+    assert Path("rest/epochs.csv").read_text() == "epoch\n0\n1\n2\n3\n"
+    assert Path("rest/dated.log.train-1").read_text().endswith("\n0\n1\n2\n3\n")

@@ -13,6 +13,7 @@ import torch
 from torch import Tensor, nn
 
 from convoy_worker.frameworks.callback_state import load_rank_zero
+from convoy_worker.frameworks.training_files import TrainingFiles
 from convoy_worker.state.encoding import Decoder, Encoder
 from convoy_worker.state.flags import Flags
 from convoy_worker.state.format import MODEL_PREFIX, check_shapes, load_entries
@@ -69,6 +70,12 @@ class JobResult:
         self.flags: Flags | None = None
         # Whether the Trainer has got the final checkpoint.
         self.is_loaded = False
+        self.training_files = TrainingFiles()
+
+    def restore_files(self) -> None:
+        """Call this once the start hooks have run."""
+        for warning in self.training_files.restore(self.job):
+            warn(warning)
 
     def load_state(self, checkpoint: Checkpoint, state: dict[str, Any]) -> None:
         """For the "step" form. `state` is the dict that the adapter's `setup()` would return."""

@@ -67,6 +67,7 @@ class Replay:
         # The sum of the losses since the latest log, which a state of the "step" form includes.
         trainer._tr_loss = torch.zeros((), device=trainer.args.device)
         trainer.control = begin(*arguments, **options)
+        self.result.restore_files()
         if self.copier:
             self.replay_states(state_of(self.copier, trainer))
         else:

@@ -65,6 +65,7 @@ class Replay:
         loop.reset()
         self.check_first_rate()
         loop.on_run_start()
+        self.result.restore_files()
         load = self.load_parts
         if self.result.has_real_loop:
             load = functools.partial(self.result.load_state, state=self.describe_state())
