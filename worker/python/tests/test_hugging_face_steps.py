@@ -151,6 +151,45 @@ options["callbacks"].insert(0, Stop())
     assert group.step_metrics()
 
 
+def test_ranks_divide_the_batches_of_an_evaluation(project):
+    code = """
+def note(logits, labels):
+    with open("data/predicted", "a") as file:
+        print(len(labels), file=file)
+    return logits
+options["preprocess_logits_for_metrics"] = note
+"""
+    Group(write(project, code)).train(3)
+    assert sum(map(int, Path("data/predicted").read_text().split())) == 7
+
+
+def test_callback_may_predict_on_the_first_rank_alone(project):
+    code = """
+class Predicting(OrderedTrainer):
+    def __init__(self, **options):
+        super().__init__(**options)
+        self.add_callback(Samples(self))
+class Samples(transformers.TrainerCallback):
+    def __init__(self, trainer):
+        self.trainer = trainer
+    def on_evaluate(self, args, state, control, **_):
+        if state.is_world_process_zero:
+            assert len(self.trainer.predict(texts(5)).predictions) == 5
+options["kind"] = Predicting
+"""
+    assert Group(write(project, code)).train(6).step_metrics()
+
+
+def test_epoch_whose_last_step_is_skipped_still_ends_and_evaluates(project):
+    group = Group(write(project)).train(2)
+    group.steps += 1
+    assert group.train(1).step_metrics() is None
+    assert group.train(2).step_metrics()
+    names = ("on_epoch_begin", "on_epoch_end", "on_evaluate")
+    events = [(name, values["step"]) for name, _, values in take_events() if name in names]
+    assert events == list(zip(names * 2, [0, 3, 3, 3, 6, 6], strict=True))
+
+
 def test_job_continues_from_a_checkpoint_of_the_trainer(project):
     code = 'options["callbacks"] = [Events()]'
     run_trainer(write(project, code))

@@ -24,6 +24,11 @@ NEEDS_STEP_FORM = {
     "does not return one DataLoader": (
         "Module.val_dataloader = lambda self: [DataLoader(samples(4, 0))] * 2"
     ),
+    "the metric loss": "OPTIONS['callbacks'] += [callbacks.EarlyStopping('loss')]",
+    "the short last step": """
+Module.has_batch_norm = False
+Module.train_dataloader = lambda self: DataLoader(samples(10, 0), 2, True, drop_last=True)
+OPTIONS["accumulate_grad_batches"] = 2""",
     "may return None": "def step(self, batch):\n    return None\nModule.training_step = step",
     "uses self.logger": "def note(self):\n    self.logger.save()\nModule.note = note",
     "changes weights": "def follow(self):\n    self.bias.data.mul_(0.9)\nModule.follow = follow",
@@ -36,6 +41,7 @@ REFUSED = {
     "worker_init_fn": (
         "Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, worker_init_fn=print)"
     ),
+    "use_distributed_sampler": "OPTIONS.update(devices=2, use_distributed_sampler=False)",
     "global_rank": """
 OPTIONS["devices"] = 2
 Module.train_dataloader = lambda self: DataLoader(samples(20, seed=self.global_rank), 4)""",
@@ -50,6 +56,9 @@ LENGTHS = {
     },
     "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(save_top_k=-1, every_n_epochs=2)]": {
         "keep_every": 2
+    },
+    "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(monitor='seen', every_n_epochs=3)]": {
+        "keep_every": 3
     },
     "OPTIONS['fast_dev_run'] = 2": {"epochs": 1},
     "OPTIONS['callbacks'] += [callbacks.StochasticWeightAveraging(0.1)]": {"epochs": 4},
@@ -116,7 +125,7 @@ def needed():
 @pytest.mark.parametrize("reason", NEEDS_STEP_FORM)
 def test_script_that_the_loss_form_would_change_asks_for_the_step_form(project, reason):
     with pytest.raises(ScriptError) as caught:
-        load(project, NEEDS_STEP_FORM[reason], "loss")
+        load(project, NEEDS_STEP_FORM[reason], "loss").functions["dataset"]()
     assert_contains(str(caught.value), reason, 'set python.form = "step"')
     assert needed()["form"] == "step"
 
@@ -189,3 +198,35 @@ def test_hook_of_a_module_without_a_trainer_is_refused_by_name(project):
     project.set(python={"edition": 2})
     script = interface.import_script(json.dumps(project.spec), False, False, None, 4).script
     assert list(script.refusals.found) == ["on_train_epoch_end"]
+
+
+def test_plateau_of_a_metric_that_training_may_log_asks_for_the_step_form(project):
+    code = """
+def configure_optimizers(self):
+    optimizer = torch.optim.SGD(self.parameters())
+    plateau = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer)
+    return {"optimizer": optimizer, "lr_scheduler": plateau, "monitor": "loss"}
+Module.configure_optimizers = configure_optimizers"""
+    script = load(project, code, "loss")
+    with pytest.raises(ScriptError, match="follows a metric"):
+        script.functions["optimizer"](script.functions["model"](5), 15)
+
+
+def test_short_last_step_of_a_sampler_asks_for_the_step_form(project):
+    code = """
+sampler = torch.utils.data.WeightedRandomSampler([1.0] * 20, 18)
+Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, sampler=sampler)"""
+    project.set(python={"sampler": True})
+    with pytest.raises(ScriptError, match="the short last step"):
+        load(project, code, "loss").functions["dataset"]()
+
+
+def test_loader_that_does_not_shuffle_is_told_how_to_keep_its_order(project):
+    assert_contains(" ".join(load(project, "", "step").notes), "python.sampler = true")
+
+
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_loader_that_does_not_shuffle_keeps_its_order_with_the_sampler_key(project, form):
+    project.set(python={"sampler": True})
+    functions = load(project, "", form).functions
+    assert list(functions["sampler"](functions["dataset"]())) == list(range(20))

@@ -350,3 +350,36 @@ OPTIONS["callbacks"] += [callbacks.LearningRateMonitor("epoch")]"""
     assert images == ["inputs-0.png", "inputs-1.png", "samples%2Ftrain.png"]
     assert Path("data/files/note.txt").exists()
     assert_contains(group.warnings(), "'wrong' is not saved")
+
+
+def test_long_mean_of_collected_losses_covers_all_shards(project):
+    code = """
+plain_step = Module.training_step
+def training_step(self, batch, index):
+    loss = plain_step(self, batch, index)
+    self.losses = [*vars(self).get("losses", []), loss.item()]
+    return loss
+def on_train_epoch_end(self):
+    self.log("epoch_loss", sum(self.losses) / len(self.losses))
+    self.losses = []
+Module.training_step, Module.on_train_epoch_end = training_step, on_train_epoch_end
+OPTIONS["callbacks"] += [callbacks.ModelCheckpoint(monitor="epoch_loss")]"""
+    group = Group(write(project, NO_NORM + code, shards=2)).train(15)
+    assert_same_result(group, run_own_trainer())
+
+
+def test_long_skipped_steps_leave_the_epochs_and_their_schedule_in_place(project):
+    code = """
+def note(trainer, module):
+    with open("data/rates", "a") as file:
+        print(trainer.current_epoch, f"{trainer.optimizers[0].param_groups[0]['lr']:g}", file=file)
+OPTIONS["callbacks"] += [callbacks.LambdaCallback(on_validation_end=note)]
+OPTIONS["num_sanity_val_steps"] = 0"""
+    group = Group(write(project, code))
+    for step in range(15):
+        if step in (2, 4, 5, 10):
+            group.steps += 1
+        else:
+            group.step()
+    assert group.step_metrics()
+    assert Path("data/rates").read_text() == "0 0.08\n1 0.064\n2 0.0512\n"

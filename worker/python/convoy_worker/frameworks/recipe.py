@@ -5,6 +5,7 @@ A *data shard* is one of the micro-batches into which Convoy splits each step's 
 """
 
 import json
+import math
 from typing import Any
 
 from torch import nn
@@ -185,3 +186,17 @@ def batch_count(loader: Any) -> int | None:
 
 def class_names(objects: list[Any]) -> list[str]:
     return list(dict.fromkeys(type(entry).__name__ for entry in objects))
+
+
+def drops_short_step(script: Script, loader: Any, steps_per_pass: int) -> bool:
+    """Whether the "loss" form has one step fewer than the Trainer's `steps_per_pass`, for a loader
+    that keeps its short batch. That form spreads the samples of a pass evenly over its steps, which
+    it can't with a sampler, or if its data shards would get too small.
+    """
+    samples = batch_count(sampler_of(loader)) or len(loader.dataset)
+    global_batch = script.training["global_batch"]
+    # With another batch, the spec asks for other steps anyway.
+    if math.ceil(samples / global_batch) != steps_per_pass or samples % global_batch == 0:
+        return False
+    min_samples = steps_per_pass * script.training["data_shards"] * MIN_SHARD_SAMPLES
+    return script.has_sampler or samples < min_samples

@@ -26,6 +26,20 @@ from convoy_worker.process.errors import Code, NodeError
 from convoy_worker.process.versions import Library
 
 
+@contextlib.contextmanager
+def replacing(owner: object, /, **values: Any) -> Iterator[None]:
+    """Gives one object other attributes or methods within the block."""
+    attributes = vars(owner)
+    earlier = {name: attributes[name] for name in values if name in attributes}
+    attributes.update(values)
+    try:
+        yield
+    finally:
+        for name in values.keys() - earlier.keys():
+            del attributes[name]
+        attributes.update(earlier)
+
+
 class Target(NamedTuple):
     """An attribute of a module or class."""
 

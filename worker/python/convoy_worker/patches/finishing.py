@@ -3,10 +3,11 @@ instead of training; see `finishing`.
 """
 
 import contextlib
-from collections.abc import Callable, Iterator
+import functools
+from collections.abc import Callable
 from typing import Any
 
-from convoy_worker.patches import HUGGING_FACE_TRAINER, LIGHTNING_TRAINERS, Patch
+from convoy_worker.patches import HUGGING_FACE_TRAINER, LIGHTNING_TRAINERS, Patch, replacing
 from convoy_worker.process import versions
 
 HUGGING_FACE_LENGTH = Patch(
@@ -47,19 +48,11 @@ LIGHTNING_HOOKS = Patch(
 )
 
 
-@contextlib.contextmanager
-def on_instance(patch: Patch, instance: Any, replacement: Callable[..., Any]) -> Iterator[None]:
+def on_instance(
+    patch: Patch, instance: Any, replacement: Callable[..., Any]
+) -> contextlib.AbstractContextManager[None]:
     """Patches one object instead of its class, so that a subclass can't bypass the patch.
     `replacement` gets the original method as its first argument.
     """
     name = next(patch.targets()).name
-    original = getattr(instance, name)
-    attributes = vars(instance)
-    had_attribute = name in attributes
-    attributes[name] = lambda *arguments, **options: replacement(original, *arguments, **options)
-    try:
-        yield
-    finally:
-        del attributes[name]
-        if had_attribute:
-            attributes[name] = original
+    return replacing(instance, **{name: functools.partial(replacement, getattr(instance, name))})

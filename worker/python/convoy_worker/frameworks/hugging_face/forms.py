@@ -4,7 +4,6 @@ The "loss" form is faster, so it serves each script that loses nothing in it. Ed
 that form, and warns of the losses.
 """
 
-import math
 from typing import Any, NoReturn
 
 import transformers
@@ -19,9 +18,8 @@ from convoy_worker.frameworks.hugging_face.customization import (
 )
 from convoy_worker.frameworks.hugging_face.recipe import Schedule, drops_last
 from convoy_worker.frameworks.recipe import (
-    MIN_SHARD_SAMPLES,
-    batch_count,
     class_names,
+    drops_short_step,
     has_batch_norm,
     sampler_of,
 )
@@ -67,22 +65,10 @@ def check_form(script: Script, call: TrainerCall) -> None:
 
 
 def check_last_step(script: Script, loader: Any, schedule: Schedule) -> None:
-    """The "loss" form spreads the samples of a pass evenly over its steps. It has one step fewer
-    than the Trainer if it needs full batches, or if its data shards would get too small.
-    """
     if script.edition == 1 or script.form != "loss" or drops_last(loader):
         return
-    sampler = sampler_of(loader)
-    if sampler is loader.batch_sampler:
-        return
-    samples = batch_count(sampler) or len(loader.dataset)
-    global_batch = script.training["global_batch"]
-    steps = math.ceil(samples / global_batch)
-    # With another batch, the spec asks for other steps anyway.
-    if steps != schedule.steps_per_pass or samples % global_batch == 0:
-        return
-    min_samples = steps * script.training["data_shards"] * MIN_SHARD_SAMPLES
-    if script.has_sampler or samples < min_samples:
+    has_plain_batches = sampler_of(loader) is not loader.batch_sampler
+    if has_plain_batches and drops_short_step(script, loader, schedule.steps_per_pass):
         require_step_form(["the short last step of each epoch"])
 
 

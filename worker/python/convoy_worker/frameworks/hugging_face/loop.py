@@ -16,7 +16,10 @@ import transformers
 from torch import Tensor, nn
 
 from convoy_worker.distributed.exchanges import AllReduce
-from convoy_worker.distributed.gradient_average import GradientAverage, finish_averages
+from convoy_worker.distributed.gradient_average import (
+    GradientAverage,
+    finish_averages,
+)
 from convoy_worker.distributed.module_broadcasts import broadcast_buffers
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.batches import batches_per_pass
@@ -24,12 +27,10 @@ from convoy_worker.frameworks.hugging_face.forms import EPOCH_STOP_CHANGE
 from convoy_worker.frameworks.hugging_face.missing_loss import explaining_missing_loss
 from convoy_worker.frameworks.hugging_face.recipe import Schedule, evaluates
 from convoy_worker.frameworks.hugging_face.reporting import Reporter
-from convoy_worker.frameworks.hugging_face.split_evaluation import (
-    SplitEvaluation,
-    setting_attributes,
-)
+from convoy_worker.frameworks.hugging_face.split_evaluation import SplitEvaluation
 from convoy_worker.frameworks.hugging_face.trainer_state import Record
 from convoy_worker.patches import hugging_face as patches
+from convoy_worker.patches import replacing
 from convoy_worker.ranks.libraries.accelerate import showing_ranks
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
@@ -66,7 +67,7 @@ class Loop:
         self.steps_per_pass, self.batches_per_pass = length_of_pass(script, trainer, schedule)
         self.evaluates_by_spec = has_moved_evaluations(script, trainer, schedule)
         self.evaluation = SplitEvaluation(script, trainer, seeder)
-        self.reporter = Reporter(script, trainer)
+        self.reporter = Reporter(script, trainer, self.evaluation)
         # A callback may return another object, but only this one is saved.
         self.control = trainer.control
         self.gather_function = trainer.gather_function
@@ -124,17 +125,29 @@ class Loop:
         self.seeder.seed("callbacks", step)
         self.reporter.begin_step()
         self.reset_evaluation()
-        # Convoy may have skipped a step, and a fork may continue a job that has stopped.
-        self.set_position(step)
+        # A fork may continue a job that has stopped.
         self.control.should_training_stop = False
+        epoch = step // self.steps_per_pass
+        is_within_epoch = trainer.state.global_step % self.steps_per_pass != 0
+        if self.record.started_epoch == epoch - 1 and is_within_epoch:
+            self.end_skipped_epoch(epoch * self.steps_per_pass)
+        # Convoy may have skipped a step.
+        self.set_position(step)
         if self.record.started_epoch is None and trainer.args.eval_on_start:
             trainer._evaluate(None, self.ignored_keys, skip_scheduler=True)
             # These are not the metrics of the step's result.
             self.reporter.metrics = None
-        epoch = step // self.steps_per_pass
         if self.record.started_epoch != epoch:
             self.record.started_epoch = epoch
             self.send("on_epoch_begin")
+
+    def end_skipped_epoch(self, steps: int) -> None:
+        """Ends the previous epoch, whose last step Convoy has skipped."""
+        self.grad_norm = self.learning_rate = None
+        self.set_position(steps)
+        self.send("on_epoch_end")
+        self.follow_control(steps - 1)
+        self.reporter.begin_step()
 
     def reset_evaluation(self) -> None:
         """Gives a rank that has evaluated the same unsaved objects as a restored one."""
@@ -264,7 +277,7 @@ class Loop:
         self.reporter.begin_step()
         # Code that keeps the best model must not overwrite it with this one.
         patches.replace_in(trainer, patches.MODEL_SAVING, lambda *_arguments, **_options: None)
-        with setting_attributes(trainer.callback_handler, {"callbacks": []}):
+        with replacing(trainer.callback_handler, callbacks=[]):
             trainer._evaluate(None, self.ignored_keys, skip_scheduler=True)
         metrics = self.reporter.step_metrics() or {}
         if self.script.training.get("best_by") in (None, *metrics):

@@ -13,8 +13,9 @@ import transformers
 from convoy_worker.frameworks.hugging_face.customization import training_events
 from convoy_worker.frameworks.hugging_face.outputs import is_number
 from convoy_worker.frameworks.hugging_face.recipe import metric_name
-from convoy_worker.frameworks.hugging_face.split_evaluation import setting_attributes
+from convoy_worker.frameworks.hugging_face.split_evaluation import SplitEvaluation
 from convoy_worker.patches import hugging_face as patches
+from convoy_worker.patches import replacing
 from convoy_worker.script.script import Script
 
 # The endings of the logged names whose values depend on the clock.
@@ -26,8 +27,9 @@ SAVING_FOLDER = "during-training"
 
 
 class Reporter:
-    def __init__(self, script: Script, trainer: Any) -> None:
+    def __init__(self, script: Script, trainer: Any, evaluation: SplitEvaluation) -> None:
         self.script = script
+        self.evaluation = evaluation
         self.trainer = trainer
         # What the current step has logged, and the result of its latest evaluation.
         self.logged: dict[str, Any] = {}
@@ -57,7 +59,8 @@ class Reporter:
     def call_event(self, event: str, *arguments: Any, **options: Any) -> Any:
         if event == "on_prediction_step":
             self.script.note_validation_batch()
-        with self.saving_elsewhere() if event == "on_save" else contextlib.nullcontext():
+        saving = self.saving_elsewhere() if event == "on_save" else contextlib.nullcontext()
+        with saving, replacing(self.evaluation, is_in_callback=True):
             control = self.original_call_event(event, *arguments, **options)
         if event == "on_log":
             self.logged.update(options["logs"])
@@ -75,7 +78,7 @@ class Reporter:
             prefix = transformers.trainer_utils.PREFIX_CHECKPOINT_DIR
             checkpoint = folder / f"{prefix}-{trainer.state.global_step}"
             checkpoint.mkdir(parents=True, exist_ok=True)
-        with setting_attributes(trainer.args, {"output_dir": str(folder)}):
+        with replacing(trainer.args, output_dir=str(folder)):
             yield
 
     def step_metrics(self) -> dict[str, float] | None:

@@ -19,6 +19,7 @@ from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.hugging_face.customization import overridden_methods
 from convoy_worker.frameworks.hugging_face.outputs import copy_to_host
 from convoy_worker.patches import hugging_face as patches
+from convoy_worker.patches import replacing
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.state.encoding import Decoder, Encoder
@@ -54,12 +55,14 @@ class SplitEvaluation:
         self.script = script
         self.trainer = trainer
         self.seeder = seeder
-        self.original = patches.replace_in(trainer, patches.EVALUATION_LOOP, self)
         self.is_divisible = is_divisible(trainer)
         # An overridden `evaluate` may match the predictions with its own list of samples.
         self.may_shorten = not overridden_methods(trainer, ["evaluate"])
         # Set while the loop runs only to find the names of the metrics.
         self.is_sample = False
+        self.is_in_callback = False
+        # This comes last, since it would count as an overridden method.
+        self.original = patches.replace_in(trainer, patches.EVALUATION_LOOP, self)
 
     def __call__(self, dataloader: Any, *arguments: Any, **options: Any) -> Any:
         self.script.note_validation_batch()
@@ -72,9 +75,18 @@ class SplitEvaluation:
             # `compute_metrics` may require all samples.
             with contextlib.suppress(Exception):
                 return self.run(dataloader, SAMPLE_BATCHES, *arguments, **options)
-        if len(present_ranks()) == 1:
+        if len(self.ranks()) == 1:
             return self.original(dataloader, *arguments, **options)
         return self.run(dataloader, None, *arguments, **options)
+
+    def ranks(self) -> list[int]:
+        """The ranks that share this evaluation. A callback may start one on only some ranks."""
+        if self.is_in_callback:
+            return [Rank.current.index]
+        lockstep = Rank.current.lockstep
+        assert lockstep
+        # A check runs only some ranks.
+        return list(lockstep.peers.ranks)
 
     def run(
         self,
@@ -97,8 +109,7 @@ class SplitEvaluation:
         replay = Replay(dataloader, self.predict_all(dataloader, max_batches, predict))
         # The ranks have drawn different random numbers.
         self.seeder.seed("metrics", trainer.state.global_step)
-        replaced = {"prediction_step": replay.predict, "preprocess_logits_for_metrics": None}
-        with setting_attributes(trainer, replaced):
+        with replacing(trainer, prediction_step=replay.predict, preprocess_logits_for_metrics=None):
             output = self.original(
                 replay, description, prediction_loss_only, ignore_keys, metric_key_prefix
             )
@@ -110,7 +121,7 @@ class SplitEvaluation:
     ) -> list[Prediction]:
         self.trainer.model.eval()
         self.trainer.optimizer.eval()
-        ranks = present_ranks()
+        ranks = self.ranks()
         own = {}
         for number, keys in enumerate(list(dataloader.batch_sampler)[:max_batches]):
             if ranks[number % len(ranks)] == Rank.current.index:
@@ -176,13 +187,6 @@ def load_batch(loader: Any, keys: list[Any]) -> Any:
     return batch
 
 
-def present_ranks() -> list[int]:
-    """The ranks that run this step. A check runs only some."""
-    lockstep = Rank.current.lockstep
-    assert lockstep
-    return list(lockstep.peers.ranks)
-
-
 def gather_entries(own: dict[int, Any]) -> dict[int, Any]:
     """Merges the dicts of all ranks."""
     packed = pack(Encoder(own).tensors)
@@ -193,16 +197,3 @@ def gather_entries(own: dict[int, Any]) -> dict[int, Any]:
     for words in Gather("the evaluation's predictions", padded).send():
         merged |= Decoder(unpack(words), Rank.world.device, {}).value
     return merged
-
-
-@contextlib.contextmanager
-def setting_attributes(owner: object, values: dict[str, Any]) -> Iterator[None]:
-    attributes = vars(owner)
-    earlier = {name: attributes[name] for name in values if name in attributes}
-    attributes.update(values)
-    try:
-        yield
-    finally:
-        for name in values.keys() - earlier.keys():
-            del attributes[name]
-        attributes.update(earlier)

@@ -17,9 +17,9 @@ from convoy_worker.frameworks.batches import collate_in_batches
 from convoy_worker.frameworks.hugging_face.customization import running_callbacks, training_events
 from convoy_worker.frameworks.hugging_face.loop import Loop
 from convoy_worker.frameworks.hugging_face.recipe import Schedule, evaluates
-from convoy_worker.frameworks.hugging_face.split_evaluation import setting_attributes
 from convoy_worker.frameworks.hugging_face.trainer_state import copier_for, state_of
 from convoy_worker.frameworks.recipe import batch_count, class_names, sampler_of
+from convoy_worker.patches import replacing
 from convoy_worker.process.errors import Code
 from convoy_worker.script.attributes import Attributes
 from convoy_worker.script.script import Script
@@ -127,10 +127,10 @@ class StepForm:
 
         arguments = {"args": trainer.args, "batch_size": trainer._train_batch_size}
         # The spec decides the length.
-        length = {"max_steps": self.schedule.first_step + self.script.steps}
+        steps = self.schedule.first_step + self.script.steps
         with (
-            setting_attributes(trainer.args, length),
-            setting_attributes(trainer.callback_handler, {"on_train_begin": interrupt}),
+            replacing(trainer.args, max_steps=steps),
+            replacing(trainer.callback_handler, on_train_begin=interrupt),
             contextlib.suppress(Prepared),
         ):
             transformers.Trainer._inner_training_loop(trainer, **self.call.arguments | arguments)

@@ -1,5 +1,6 @@
 """Sorts a Trainer's callbacks into those that run in steps, and those whose job Convoy does."""
 
+import math
 import re
 from typing import Any
 
@@ -55,9 +56,9 @@ def ranking_callback(trainer: Any) -> Any:
 
 def declare_checkpoints(recipe: Recipe, trainer: Any) -> None:
     """Declares the metric that selects the best epoch, and which checkpoints to keep."""
-    for callback in of_kind(trainer, "ModelCheckpoint"):
-        if callback.save_top_k == -1 and callback.monitor is None and callback.every_n_epochs:
-            need("checkpoints.keep_every", callback.every_n_epochs)
+    periodic = filter(needs_all_candidates, of_kind(trainer, "ModelCheckpoint"))
+    if interval := math.gcd(*(callback.every_n_epochs for callback in periodic)):
+        need("checkpoints.keep_every", interval)
     ranking = ranking_callback(trainer)
     if ranking is None:
         return
@@ -74,6 +75,17 @@ def declare_checkpoints(recipe: Recipe, trainer: Any) -> None:
     )
 
 
+def needs_all_candidates(checkpoint: Any) -> bool:
+    """Whether this ModelCheckpoint may save other epochs than the job's best and latest."""
+    skips_epochs = checkpoint.monitor is not None and checkpoint.every_n_epochs > 1
+    return bool(checkpoint.save_top_k == -1 or skips_epochs)
+
+
 def is_training_metric(name: str) -> bool:
     """Guesses from the name. "train" must start a word, so that "constraint" does not match."""
     return bool(re.search(r"(?<![a-z])train", name.lower()))
+
+
+def names_validation(name: str) -> bool:
+    """Whether the name shows that validation logs the metric. A plain "loss" may be training's."""
+    return "val" in name.lower() and not is_training_metric(name)

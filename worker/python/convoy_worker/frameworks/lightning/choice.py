@@ -7,6 +7,7 @@ checks of the "loss" form refuse what the guess misses.
 
 import ast
 import inspect
+import math
 import re
 import textwrap
 from collections.abc import Iterator
@@ -15,7 +16,12 @@ from typing import Any
 from convoy_worker.frameworks.lightning import callbacks, hooks
 from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
 from convoy_worker.frameworks.lightning.unsupported import require_step_form
-from convoy_worker.frameworks.recipe import has_batch_norm
+from convoy_worker.frameworks.recipe import (
+    batch_count,
+    drops_short_step,
+    has_batch_norm,
+    sampler_of,
+)
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 from convoy_worker.training.loss_form import uncompiled
@@ -70,6 +76,21 @@ def check_loss_form(script: Script, call: TrainerCall) -> None:
         require_step_form(reasons[0])
 
 
+def check_last_step(script: Script, call: TrainerCall, loader: Any) -> None:
+    """Raises if the "loss" form would have fewer steps in an epoch than the Trainer."""
+    accumulation = call.trainer.accumulate_grad_batches
+    devices = devices_per_node(call) * node_count(call)
+    batches = batch_count(loader) or 0
+    if sampler_of(loader) is loader.batch_sampler:
+        is_dropped = batches % (accumulation * devices) != 0
+    elif loader.batch_sampler.drop_last:
+        is_dropped = batches // devices % accumulation != 0
+    else:
+        is_dropped = drops_short_step(script, loader, math.ceil(batches / (accumulation * devices)))
+    if is_dropped:
+        require_step_form("it would drop the short last step of each epoch")
+
+
 def setting_reasons(call: TrainerCall, module: Any) -> Iterator[str]:
     trainer = call.trainer
     if not module.automatic_optimization:
@@ -104,6 +125,8 @@ def callback_reasons(trainer: Any, module: Any) -> Iterator[str]:
     has_validation = hooks.overrides(module, "validation_step")
     if ranking and (callbacks.is_training_metric(ranking.monitor) or not has_validation):
         yield f"the training metric {ranking.monitor} selects the best epoch"
+    elif ranking and not callbacks.names_validation(ranking.monitor):
+        yield f"training may log the metric {ranking.monitor}, which selects the best epoch"
 
 
 def equals_patience(trainer: Any, stopper: Any) -> bool:

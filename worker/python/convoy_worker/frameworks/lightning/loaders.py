@@ -118,6 +118,11 @@ def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hoo
             need("python.sampler", True)
             cure = "set python.sampler = true"
         ignored.insert(0, f"{type(sampler).__name__} ({cure})")
+    if hook == TRAINING_HOOK and script.follows_trainer and type(sampler) is data.SequentialSampler:
+        script.notes.append(
+            "the training loader does not shuffle, but Convoy does. To keep its order, set "
+            "python.sampler = true"
+        )
     script.warn_of(
         f"Convoy takes every sample of {hook}() once per epoch, so these DataLoader settings are "
         "ignored",
@@ -129,11 +134,13 @@ def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hoo
     )
 
 
-def training_sampler(split: Split, dataset: Any) -> Any:
+def training_sampler(script: Script, split: Split, dataset: Any) -> Any:
     """The result of `sampler()` for a job with `python.sampler`. Such a job needs a sampler, so a
     loader without a special one gets a plain shuffle, as it would without that key.
     """
     sampler = None if split.loader is None else sampler_of(split.loader)
+    if script.follows_trainer and type(sampler) is data.SequentialSampler:
+        return sampler
     if sampler is None or takes_each_sample_once(sampler, dataset):
         return data.RandomSampler(dataset)
     # A batch sampler may wrap a distributed one.

@@ -16,9 +16,11 @@ from typing import Any
 from torch.utils import data
 
 from convoy_worker.frameworks.lightning.adapter import Adapter
+from convoy_worker.frameworks.lightning.choice import check_last_step
 from convoy_worker.frameworks.lightning.discovery import Builders
 from convoy_worker.frameworks.lightning.hooks import as_list, uncompiled_module
 from convoy_worker.frameworks.lightning.recipe import LightningRecipe, devices_per_node, node_count
+from convoy_worker.frameworks.lightning.refusals import refuse_undivided_loader
 from convoy_worker.frameworks.lightning.unsupported import can_use_step_form, require_step_form
 from convoy_worker.frameworks.recipe import Recipe
 from convoy_worker.process.errors import Code, ScriptError
@@ -108,6 +110,9 @@ class MainAdapter(Adapter):
         That gives the length of a pass.
         """
         super().read_training_loader(loader)
+        if can_use_step_form(self.script):
+            check_last_step(self.script, self.call, loader)
+            refuse_undivided_loader(self.script, self.call, loader)
         module = uncompiled(self.call.arguments["model"])
         recipe = LightningRecipe(Recipe(self.script), self.call, module)
         steps_per_pass = recipe.declare(loader)

@@ -4,6 +4,7 @@ from typing import Any
 
 import torch
 
+from convoy_worker.frameworks.lightning.callbacks import names_validation
 from convoy_worker.frameworks.lightning.hooks import as_list, overrides
 from convoy_worker.frameworks.lightning.unsupported import can_use_step_form, require_step_form
 from convoy_worker.frameworks.lightning.validation import metric_name
@@ -56,11 +57,14 @@ def parse_scheduler(script: Script, given: Any, monitor: str | None) -> dict[str
         unknown_keys = sorted(given.keys() - options.keys())
         warn_of_keys(script, "lr_scheduler", unknown_keys)
         options = {key: given.get(key, default) for key, default in options.items()}
-        is_plateau = follows_metric(options["scheduler"])
-        needs_loop = options["interval"] == "step" if is_plateau else given.get("reduce_on_plateau")
-        if needs_loop and can_use_step_form(script):
-            require_step_form(f"the {type(options['scheduler']).__name__} follows a metric")
-    if follows_metric(options["scheduler"]):
+    is_plateau = follows_metric(options["scheduler"])
+    if is_plateau:
+        needs_loop = options["interval"] == "step" or not names_validation(options["monitor"] or "")
+    else:
+        needs_loop = isinstance(given, dict) and bool(given.get("reduce_on_plateau"))
+    if needs_loop and can_use_step_form(script):
+        require_step_form(f"the {type(options['scheduler']).__name__} follows a metric")
+    if is_plateau:
         options["monitor"] = metric_name(options["monitor"] or "loss")
     else:
         # Lightning ignores it too, and many scripts set it for every scheduler.

@@ -5,6 +5,8 @@ edition 2 must accept them by name.
 from typing import Any
 
 from convoy_worker.frameworks.lightning.callbacks import FINDERS, is_kind, of_kind
+from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
+from convoy_worker.frameworks.recipe import sampler_of
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 
@@ -47,6 +49,21 @@ def refuse_unsupported_settings(script: Script, call: TrainerCall) -> None:
                 f"{finder} does not run, so training keeps the script's initial value",
                 "run it once without Convoy, and put its result into the script",
             )
+
+
+def refuse_undivided_loader(script: Script, call: TrainerCall, loader: Any) -> None:
+    devices = devices_per_node(call) * node_count(call)
+    if devices == 1 or call.options.get("use_distributed_sampler", True):
+        return
+    sampler = sampler_of(loader)
+    # A sampler of the script may divide the samples itself.
+    if type(sampler).__module__.startswith("torch.") and not hasattr(sampler, "num_replicas"):
+        script.refuse_unless_accepted(
+            "use_distributed_sampler",
+            f"with use_distributed_sampler=False, each of the {devices} devices would read the "
+            "whole training loader. The job divides it, so its epochs have fewer steps",
+            "remove that argument, and raise max_epochs instead",
+        )
 
 
 def strategy_name(strategy: Any) -> str:

@@ -90,7 +90,7 @@ class LoopAdapter:
             self.schedule.recipe.declare("python.sampler", True)
 
     def sampler(self, dataset: Any) -> Any:
-        sampler = loaders.training_sampler(self.split, dataset)
+        sampler = loaders.training_sampler(self.script, self.split, dataset)
         if self.draws is None:
             return sampler
         return FirstDraws(sampler, self.draws)

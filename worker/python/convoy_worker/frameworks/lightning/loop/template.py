@@ -8,7 +8,7 @@ never trains. Each copy continues from there; see `TrainerLoop.start`.
 import contextlib
 import functools
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import torch
@@ -17,6 +17,8 @@ from convoy_worker.frameworks.lightning import callbacks, hooks, loaders
 from convoy_worker.frameworks.lightning.loop.logger import JobLogger
 from convoy_worker.frameworks.lightning.loop.strategy import Hardware, SetupFinished, strategy_type
 from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
+from convoy_worker.frameworks.lightning.refusals import refuse_undivided_loader
+from convoy_worker.patches import replacing
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
@@ -42,6 +44,7 @@ class Template:
             self.run_setup_hooks()
             self.training_loader = self.read_training_loader()
             self.check_use_of_rank()
+            refuse_undivided_loader(script, call, self.training_loader)
             self.validation_loaders = self.read_validation_loaders()
         # The copies must not share Convoy's strategy.
         trainer._accelerator_connector.strategy = own_strategy
@@ -70,9 +73,9 @@ class Template:
                     if owner is None:
                         continue
                     undo.enter_context(hooks.prepared_data(self.script, owner))
-                    undo.enter_context(replacing(owner, "setup", self.seeded(owner.setup)))
+                    undo.enter_context(replacing(owner, setup=self.seeded(owner.setup)))
 
-            undo.enter_context(replacing(trainer._data_connector, "prepare_data", prepare_data))
+            undo.enter_context(replacing(trainer._data_connector, prepare_data=prepare_data))
             # `fit()` itself would tear the Trainer down after the exception.
             with contextlib.suppress(SetupFinished):
                 trainer._fit_impl(**self.call.arguments | {"model": self.module})
@@ -144,16 +147,3 @@ class Template:
 
 def is_kept(callback: Any) -> bool:
     return callbacks.runs_in_steps(callback) or callbacks.is_kind(callback, "Checkpoint")
-
-
-@contextlib.contextmanager
-def replacing(owner: Any, name: str, value: Any) -> Iterator[None]:
-    """Gives one object another attribute or method within the block."""
-    attributes = vars(owner)
-    earlier = {name: attributes[name]} if name in attributes else {}
-    attributes[name] = value
-    try:
-        yield
-    finally:
-        del attributes[name]
-        attributes.update(earlier)

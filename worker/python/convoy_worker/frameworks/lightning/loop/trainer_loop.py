@@ -26,8 +26,12 @@ from convoy_worker.frameworks.lightning.loop.logger import StepLog
 from convoy_worker.frameworks.lightning.loop.schedule import Schedule
 from convoy_worker.frameworks.lightning.loop.state import LoopState
 from convoy_worker.frameworks.lightning.loop.strategy import mean_of_ranks, seeing_no_other_ranks
-from convoy_worker.frameworks.lightning.loop.template import replacing
-from convoy_worker.frameworks.lightning.loop.validation import Validation, merge_training_results
+from convoy_worker.frameworks.lightning.loop.validation import (
+    Validation,
+    averaging_final_results,
+    merge_training_results,
+)
+from convoy_worker.patches import replacing
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.script.seeding import Seeder
@@ -116,6 +120,8 @@ class TrainerLoop:
         log = StepLog(self.script, self.trainer)
         self.step_number = progress.step
         self.losses = []
+        # A restored rank would lack this value.
+        self.strategy.gradients.is_averaged = False
         StepLog.by_rank[rank] = log
         try:
             ends_epoch = self.advance(batches, progress, log)
@@ -211,7 +217,7 @@ class TrainerLoop:
         """Validates if the spec's interval has passed and the Trainer has no reason not to."""
         trainer = self.trainer
         with contextlib.ExitStack() as stack:
-            stack.enter_context(replacing(trainer, "val_check_batch", 1 if is_due else sys.maxsize))
+            stack.enter_context(replacing(trainer, val_check_batch=1 if is_due else sys.maxsize))
             if is_due or trainer.should_stop:
                 # A script turns off the sanity check if its hooks need all samples.
                 is_short = self.script.is_trial and trainer.num_sanity_val_steps > 0
@@ -220,10 +226,12 @@ class TrainerLoop:
             self.epoch_loop.on_advance_end(OneBatch(None, ends_epoch=False))
 
     def end_epoch(self) -> None:
-        if Rank.world.size > 1 and not self.strategy.is_distributed:
-            merge_training_results(self.trainer)
-        self.seeder.seed("end of an epoch", self.step_number)
-        with self.validation.keeping_results_whole():
+        with contextlib.ExitStack() as stack:
+            if Rank.world.size > 1 and not self.strategy.is_distributed:
+                merge_training_results(self.trainer)
+                stack.enter_context(averaging_final_results(self.trainer))
+            stack.enter_context(self.validation.keeping_results_whole())
+            self.seeder.seed("end of an epoch", self.step_number)
             self.fit_loop.on_advance_end()
         # All results have been reset, and are created again when they are next logged.
         self.epoch_loop._results.clear()

@@ -9,8 +9,8 @@ from torch import Tensor
 
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning.loop.state import find_metrics, forget_validation
-from convoy_worker.frameworks.lightning.loop.template import replacing
 from convoy_worker.frameworks.lightning.validation import REDUCTIONS, metric_name
+from convoy_worker.patches import replacing
 from convoy_worker.script.script import Script
 
 # The batches of each loader in a validation that only shows which metrics there are.
@@ -67,7 +67,7 @@ class Validation:
             if is_short:
                 stack.enter_context(self.without_processes())
                 batches = [min(count, SAMPLED_BATCHES) for count in self.loop._max_batches]
-                stack.enter_context(replacing(self.loop, "_max_batches", batches))
+                stack.enter_context(replacing(self.loop, _max_batches=batches))
             yield
         if self.has_batches:
             results = self.loop._results
@@ -82,8 +82,8 @@ class Validation:
         with contextlib.ExitStack() as stack:
             for loader in self.loaders():
                 if getattr(loader, "num_workers", 0):
-                    stack.enter_context(replacing(loader, "num_workers", 0))
-                    stack.enter_context(replacing(loader, "timeout", 0))
+                    stack.enter_context(replacing(loader, num_workers=0))
+                    stack.enter_context(replacing(loader, timeout=0))
             yield
 
     @contextlib.contextmanager
@@ -91,7 +91,7 @@ class Validation:
         """If every rank has seen all samples, a later `compute` must not add up their counts."""
         with contextlib.ExitStack() as stack:
             for metric in [] if self.trainer.strategy.is_distributed else self.updated:
-                stack.enter_context(replacing(metric, "distributed_available_fn", lambda: False))
+                stack.enter_context(replacing(metric, distributed_available_fn=lambda: False))
             yield
 
     def take_metrics(self, ends_epoch: bool) -> dict[str, float] | None:
@@ -136,10 +136,7 @@ def merge_training_results(trainer: Any) -> None:
     for name, value in latest.items():
         if isinstance(value, Tensor) and value.ndim == 0 and value.is_floating_point():
             own["latest", name] = float(value)
-    by_rank: list[Any] = [None] * Rank.world.size
-    dist.all_gather_object(by_rank, own)
-    for kind, key in own:
-        values = [numbers[kind, key] for numbers in by_rank if (kind, key) in numbers]
+    for (kind, key), values in gather_numbers(own).items():
         if kind == "latest":
             latest[key] = latest[key].new_tensor(sum(values) / len(values))
             continue
@@ -149,3 +146,31 @@ def merge_training_results(trainer: Any) -> None:
             result.value = result.value.new_tensor(reductions[key](values))
         elif result.meta.is_mean_reduction:
             result.cumulated_batch_size = result.cumulated_batch_size.new_tensor(sum(values))
+
+
+def averaging_final_results(trainer: Any) -> contextlib.AbstractContextManager[None]:
+    """Averages over the ranks what `on_train_epoch_end` logs, before any callback monitors it. Such
+    a value is usually the mean of a list that has only the rank's own samples.
+    """
+    hook = trainer.lightning_module.on_train_epoch_end
+    results = trainer.fit_loop.epoch_loop._results
+
+    def run_and_average() -> None:
+        hook()
+        own = {
+            key: float(result.value)
+            for key, result in results.items()
+            if result.is_tensor and result.meta.fx == "on_train_epoch_end"
+        }
+        for key, values in gather_numbers(own).items():
+            results[key]._computed = None
+            results[key].value = results[key].value.new_tensor(sum(values) / len(values))
+
+    return replacing(trainer.lightning_module, on_train_epoch_end=run_and_average)
+
+
+def gather_numbers(own: dict[Any, float]) -> dict[Any, list[float]]:
+    """For each key of this rank, the numbers of all ranks that have it."""
+    by_rank: list[Any] = [None] * Rank.world.size
+    dist.all_gather_object(by_rank, own)
+    return {key: [numbers[key] for numbers in by_rank if key in numbers] for key in own}
