@@ -16,10 +16,7 @@ import transformers
 from torch import Tensor, nn
 
 from convoy_worker.distributed.exchanges import AllReduce
-from convoy_worker.distributed.gradient_average import (
-    GradientAverage,
-    finish_averages,
-)
+from convoy_worker.distributed.gradient_average import GradientAverage, finish_averages
 from convoy_worker.distributed.module_broadcasts import broadcast_buffers
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.batches import batches_per_pass
