@@ -278,6 +278,12 @@ impl JobSpec {
         self.python.as_ref().is_some_and(|python| python.sampler)
     }
 
+    /// Whether the job's script decodes the raw samples of `[data]` itself.
+    #[must_use]
+    pub fn has_decode(&self) -> bool {
+        self.python.as_ref().is_some_and(|python| python.decode)
+    }
+
     /// Whether each rank runs the loop of the script's own Trainer, which may validate inside a
     /// step and may stop the job after any step.
     #[must_use]

@@ -85,6 +85,12 @@ pub struct PythonSpec {
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub sampler: bool,
+    /// Let the script's `decode()` turn each raw sample of `[data]` into what `collate()` gets.
+    /// Needs edition 2.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub decode: bool,
     /// Call the script's `report()` at each evaluation. It returns images or writes files.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]

@@ -8,7 +8,7 @@ use convoy_common::spec::{JobSpec, Precision};
 use crate::spec_diff::{differing_keys, flatten_spec};
 
 /// Prefixes of the keys that the training state or the sample order depends on.
-const IMMUTABLE_KEYS: [&str; 21] = [
+const IMMUTABLE_KEYS: [&str; 22] = [
     // A fork may keep its parent's lock file, on which these would have no effect.
     "packages.file",
     "packages.python_version",
@@ -21,6 +21,7 @@ const IMMUTABLE_KEYS: [&str; 21] = [
     "python.form",
     "python.ranks",
     "python.sampler",
+    "python.decode",
     "model.",
     "data.",
     "fork.",

@@ -28,6 +28,7 @@ pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
     let mut findings = Vec::from_iter(set_keys.map(|(key, _, hint)| ignored(key, hint)));
     findings.extend(check_step_form(spec));
     findings.extend(check_sampler(spec));
+    findings.extend(check_decode(spec));
     findings.extend(check_main(spec));
     findings.extend(spec.python.iter().flat_map(check_edition));
     findings
@@ -63,9 +64,16 @@ fn check_sampler(spec: &JobSpec) -> Option<Finding> {
     })
 }
 
+fn check_decode(spec: &JobSpec) -> Option<Finding> {
+    (spec.has_decode() && spec.data.is_none()).then(|| {
+        Finding::key(path("python.decode"), "needs the table [data]")
+            .note("set data.train to tar shards or Parquet files, or remove this key")
+    })
+}
+
 fn check_main(spec: &JobSpec) -> Option<Finding> {
     let is_main = spec.python.as_ref().is_some_and(|python| python.main);
-    (is_main && spec.data.is_some()).then(|| {
+    (is_main && spec.data.is_some() && !spec.has_decode()).then(|| {
         Finding::key(
             path("python.main"),
             "can't be used with [data], because the script's Trainer loads its own data",
@@ -79,6 +87,10 @@ fn check_edition(python: &PythonSpec) -> Vec<Finding> {
     if !python.accept.is_empty() && python.later_edition().is_none() {
         let finding = Finding::key(path("python.accept"), "needs python.edition = 2");
         findings.push(finding.note("set that key, or remove this one: edition 1 only warns"));
+    }
+    if python.decode && python.later_edition().is_none() {
+        let finding = Finding::key(path("python.decode"), "needs python.edition = 2");
+        findings.push(finding.note("set that key"));
     }
     if python.load_best && !python.follows_trainer() {
         let reason = "needs python.main = true and python.edition = 2";
