@@ -70,6 +70,26 @@ pub(crate) const TRAINER_PACKAGES: Packages = Packages {
     check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/accelerate-1.16.0.dist-info')",
 };
 
+/// What scripts that stream through a pipeline need besides [`EXAMPLE_PACKAGES`].
+pub(crate) const PIPELINE_PACKAGES: Packages = Packages {
+    name: "pipeline-packages",
+    description: "installing webdataset and datasets into .tools, for the streaming tests",
+    requirements: &[
+        "--no-deps",
+        "webdataset==1.0.2",
+        "braceexpand==0.1.7",
+        "datasets==5.2.0",
+        "dill==0.4.1",
+        "multiprocess==0.70.19",
+        "pandas==3.1.2",
+        "pyarrow==27.0.0",
+        "python-dateutil==4.0.0",
+        "six==1.17.0",
+        "xxhash==4.1.0",
+    ],
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/datasets-5.2.0.dist-info')",
+};
+
 pub(crate) const LIGHTNING: Packages = Packages {
     name: "lightning",
     description: "installing lightning, pytorch-lightning and torchmetrics into .tools",

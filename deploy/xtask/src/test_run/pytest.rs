@@ -18,10 +18,11 @@ use crate::workspace::Workspace;
 const PACKAGE_FOLDER: &str = "worker/python/convoy_worker";
 
 /// What the tests import, unless they run in an environment with other versions.
-pub(super) const PACKAGES: [&Packages; 5] = [
+pub(super) const PACKAGES: [&Packages; 6] = [
     &python::PYTEST,
     &python::LIGHTNING,
     &python::TRAINER_PACKAGES,
+    &python::PIPELINE_PACKAGES,
     &python::EXAMPLE_PACKAGES,
     &python::TORCHVISION,
 ];

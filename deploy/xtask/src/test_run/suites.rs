@@ -66,10 +66,11 @@ pub(super) const EXAMPLE_NEEDS: [Need; 2] = [
     Need::Python(&python::LIGHTNING),
 ];
 
-const PROCESS_NEEDS: [Need; 6] = [
+const PROCESS_NEEDS: [Need; 7] = [
     Need::Python(&python::EXAMPLE_PACKAGES),
     Need::Python(&python::LIGHTNING),
     Need::Python(&python::TRAINER_PACKAGES),
+    Need::Python(&python::PIPELINE_PACKAGES),
     Need::Python(&python::UV),
     Need::Python(&python::TENSORBOARD),
     Need::Python(&python::SCHEMATHESIS),
