@@ -18,16 +18,25 @@ from convoy_worker.state.handover import Handover
 
 
 def import_script(
-    spec_json: str, has_ranks: bool, on_gpu: bool, classes: int | None, data_shards: int
+    spec_json: str,
+    has_ranks: bool,
+    on_gpu: bool,
+    classes: int | None,
+    data_shards: int,
+    raw_samples: tuple[int, int] | None = None,
 ) -> LossReplica | RankReplica:
     """Imports the script that the job spec names, and returns this worker's *replica* of it.
 
     With `has_ranks`, each of the `data_shards` (the fixed parts of a batch) acts as one
     `torch.distributed` rank. `classes` is the number of classes, and is given only if the data
-    comes from Convoy's own readers.
+    comes from Convoy's own readers. `raw_samples` are the sizes of the training and the test split,
+    with `python.decode`.
     """
+    spec = json.loads(spec_json)
+    if raw_samples:
+        spec["data"]["samples"] = raw_samples
     replica_type = RankReplica if has_ranks else LossReplica
-    return replica_type(json.loads(spec_json), on_gpu, classes, data_shards, adapt)
+    return replica_type(spec, on_gpu, classes, data_shards, adapt)
 
 
 def finish_script(spec_json: str, result_json: str, on_gpu: bool) -> int:

@@ -53,7 +53,7 @@ def test_error_keeps_its_parts_when_a_loader_process_sends_it():
 def test_exception_in_convoys_own_code_is_called_a_bug(project):
     code = """
 from convoy_worker.script.script import Script
-Script.check_functions = None"""
+Script.check_parameters = None"""
     diagnostic = diagnostic_of(project.tiny(code))
     assert (diagnostic["severity"], diagnostic["code"]) == ("bug", "internal-error")
     assert diagnostic["headline"].startswith("internal error: Convoy raised TypeError")

@@ -2,15 +2,15 @@
 PyTorch's shared memory, the file needs no space in /dev/shm, and it disappears even if the
 processes are killed.
 
-The file contains the raw elements of the tensors, then a pickle of everything else, then the length
-of that pickle.
+The file contains the length of a pickle of the `KeptRows`, that pickle, the raw elements of the
+tensors, a pickle of everything else, and the length of that pickle.
 """
 
 import ctypes
 import io
 import os
 import pickle
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NamedTuple
 
 import torch
 from torch import Tensor
@@ -23,6 +23,21 @@ PICKLE_RULE = (
     "tensors, lists, dicts and classes that are defined at the top level of a module"
 )
 LENGTH_BYTES = 8
+
+
+class KeptRows(NamedTuple):
+    """What is left of a batch of raw samples after `decode`."""
+
+    # For each sample of the batch, its position among the raw samples. It may be repeated.
+    rows: list[int]
+    # Describes a raw sample that could not be decoded, if there was one.
+    problem: str | None
+
+
+class DecodedBatch(NamedTuple):
+    # None if no sample was kept.
+    batch: Any
+    kept: KeptRows
 
 
 class Writer(pickle.Pickler):
@@ -112,9 +127,14 @@ def memory_of(dense: Tensor) -> Any:
 
 
 def write_batch(batch: Any) -> int:
-    """Returns the descriptor of a new file."""
+    """Returns the descriptor of a new file. The parts of a `DecodedBatch` are read separately."""
+    kept = None
+    if isinstance(batch, DecodedBatch):
+        batch, kept = batch
     descriptor = memfd_create("convoy-batch")
     with open(descriptor, "wb", closefd=False) as file:
+        header = pickle.dumps(kept)
+        file.write(len(header).to_bytes(LENGTH_BYTES, "little") + header)
         writer = Writer(file)
         with requiring(PICKLE_RULE):
             writer.dump(batch)
@@ -125,3 +145,10 @@ def write_batch(batch: Any) -> int:
 
 def read_batch(descriptor: int) -> Any:
     return Reader(descriptor).load()
+
+
+def read_kept_rows(descriptor: int) -> KeptRows | None:
+    """None unless the file has a `DecodedBatch`."""
+    length = int.from_bytes(os.pread(descriptor, LENGTH_BYTES, 0), "little")
+    kept: KeptRows | None = pickle.loads(read_at(descriptor, LENGTH_BYTES, bytearray(length)))
+    return kept

@@ -1,5 +1,5 @@
-"""Makes batches for a user's script, either from its own `dataset()` and `validation_dataset()` or
-from Convoy's built-in data readers, and moves them to the device.
+"""Makes batches for a user's script, from its own `dataset()` and `validation_dataset()`, from raw
+samples that it decodes, or from Convoy's built-in data readers, and moves them to the device.
 """
 
 import copy
@@ -12,7 +12,8 @@ import convoy_native
 import torch
 from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset, default_collate
 
-from convoy_worker.data.batch_file import should_pin
+from convoy_worker.data.batch_file import DecodedBatch, should_pin
+from convoy_worker.data.decoding import Decoder
 from convoy_worker.data.loading import Request
 from convoy_worker.data.samples import Image, file_of, find_images, innermost
 from convoy_worker.process.errors import (
@@ -39,13 +40,18 @@ class Datasets:
     """The script's training and validation datasets. Each loader process inherits its own copy.
 
     Both are None if the spec has a [data] table (`script.has_data`), since Convoy's readers then
-    supply the batches. `validation` is also None if the script defines no such dataset.
+    supply the batches. `validation` is also None if the script defines no such dataset. With
+    `python.decode`, `decoder` takes the place of `training`, and of `validation` if the spec has
+    `data.test`.
     """
 
     def __init__(self, script: Script, seeder: Seeder) -> None:
         self.script, self.seeder = script, seeder
-        self.training: Any = None if script.has_data else self.open("dataset")
+        self.training: Any = self.open("dataset") if "dataset" in script.bound else None
         self.validation = self.open("validation_dataset")
+        self.decoder = self.create_decoder() if script.has_decode else None
+        # The first request for raw samples of each split, which the trial loads again.
+        self.first_raw_requests: dict[str, Request] = {}
         self.samples = 0 if self.training is None else len(self.training)
         self.validation_samples = 0 if self.validation is None else len(self.validation)
         # The parts of the training dataset that have `set_epoch`, and the epoch last set on them.
@@ -87,6 +93,21 @@ class Datasets:
             )
         return dataset
 
+    def create_decoder(self) -> Decoder:
+        name = self.script.path.name
+        if self.training is not None:
+            raise ScriptError(
+                f"{name} has its own training dataset, but the job spec has [data]",
+                hint="remove dataset(), or remove [data] and python.decode",
+            )
+        _, test_samples = self.script.stream_samples
+        if self.validation is not None and test_samples:
+            raise ScriptError(
+                f"{name} has its own validation dataset, but the job spec has data.test",
+                hint="remove one of them",
+            )
+        return Decoder(self.script, self.seeder)
+
     def set_epoch(self, epoch: int) -> None:
         if epoch == self.epoch or not self.epoch_aware:
             return
@@ -105,8 +126,10 @@ class Datasets:
 
     def load(self, request: Request) -> Any:
         """Reads and collates a batch. Its seed depends only on the request and the job's seed, so
-        every process on every worker gets the same batch.
+        every process on every worker gets the same batch. Raw samples give a `DecodedBatch`.
         """
+        if request.raw:
+            return self.decode(request)
         dataset = self.training if request.is_training else self.validation
         # Set the epoch for validation too, since its samples may come from the same dataset object.
         self.set_epoch(request.epoch)
@@ -115,6 +138,15 @@ class Datasets:
             samples = dataset.__getitems__(request.keys or request.indexes)
         else:
             samples = read_samples(dataset, request)
+        return self.collate(samples, request)
+
+    def decode(self, request: Request) -> DecodedBatch:
+        assert self.decoder
+        samples, kept = self.decoder.decode(request)
+        self.seed_batch(request)
+        return DecodedBatch(self.collate(samples, request) if samples else None, kept)
+
+    def collate(self, samples: Any, request: Request) -> Any:
         if request.rows is not None:
             # Diagnostics ask for a part of a batch. Select it only after reading all samples, so
             # that each gets the same random numbers as in training.
@@ -144,6 +176,11 @@ class Datasets:
             request = Request(is_training=True, epoch=0, indexes=[index], rows=[0, 0])
             images = find_images(self.load(request), samples=2)
         return file_of(self.training, index), next(iter(images), None)
+
+    def draw(self, request: Request) -> Image | None:
+        """The image of the request's only raw sample, as `describe` finds it."""
+        batch, _ = self.decode(request._replace(rows=[0, 0]))
+        return next(iter(find_images(batch, samples=2)), None)
 
     def class_names(self) -> list[str]:
         dataset, _ = innermost(self.training, 0)

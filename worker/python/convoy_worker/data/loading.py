@@ -5,7 +5,7 @@ running when the job's workers change and this worker is given different samples
 
 `Loader.submit` sends a `Request` to one process, and returns a `Batch` without waiting. The process
 writes the batch, or the error that loading raised, to an in-memory file, and sends back the file's
-descriptor. Calling the `Batch` reads that file.
+descriptor. Calling the `Batch` reads that file. Raw samples travel the other way in such a file.
 """
 
 import contextlib
@@ -27,8 +27,9 @@ from typing import Any, NamedTuple, NoReturn
 import convoy_native
 import torch
 
-from convoy_worker.data.batch_file import read_batch, write_batch
+from convoy_worker.data.batch_file import KeptRows, read_batch, read_kept_rows, write_batch
 from convoy_worker.data.open_files import InheritedFiles, Offsets, read_offsets
+from convoy_worker.data.raw_file import RawFile
 from convoy_worker.process.errors import Code, ConvoyError, NodeError, Place, classify
 from convoy_worker.process.lifecycle import SHUTDOWN_SIGNALS
 from convoy_worker.process.memfd import memfd_create
@@ -37,6 +38,8 @@ from convoy_worker.process.memfd import memfd_create
 MAX_CRASH_LOG_BYTES = 2000
 # A loader's reply is the nanoseconds that the batch took. It carries the descriptor of its file.
 REPLY = struct.Struct("Q")
+# A descriptor can be sent only together with some bytes.
+RAW_FILE_MESSAGE = b"r"
 
 
 class Request(NamedTuple):
@@ -54,6 +57,10 @@ class Request(NamedTuple):
     position: int | None = None
     # The keys to pass to the dataset instead of `indexes`, if a sampler's keys are not integers.
     keys: list[Any] | None = None
+    # With `python.decode`, the raw samples of `indexes`.
+    raw: RawFile | None = None
+    # The number of samples that the batch must have even if `decode` drops some.
+    size: int | None = None
 
 
 class Batch:
@@ -73,12 +80,19 @@ class Batch:
         self.close: Callable[[int], None] = os.close
 
     def __call__(self) -> Any:
-        while self.file is None:
-            self.wait(self)
-        batch = read_batch(self.file)
+        batch = read_batch(self.loaded_file())
         if isinstance(batch, ConvoyError):
             raise batch
         return batch
+
+    def kept_rows(self) -> KeptRows | None:
+        """Waits for the batch. None if it has no raw samples, or if calling it would raise."""
+        return read_kept_rows(self.loaded_file())
+
+    def loaded_file(self) -> int:
+        while self.file is None:
+            self.wait(self)
+        return self.file
 
     def __del__(self) -> None:
         if self.file is not None:
@@ -164,10 +178,17 @@ class LoaderProcess:
             self.wait_for(self.pending[0])
         # If the process is gone, `receive` reports that with the batch that it was loading.
         with contextlib.suppress(ConnectionError):
-            self.requests.send(request)
+            self.send(request)
         batch = Batch(request, self.wait_for)
         self.pending.append(batch)
         return batch
+
+    def send(self, request: Request) -> None:
+        """The counterpart of `receive_request`."""
+        raw = request.raw
+        self.requests.send((request._replace(raw=None), raw.samples if raw else None))
+        if raw:
+            socket.send_fds(self.replies, [RAW_FILE_MESSAGE], [raw.descriptor])
 
     def wait_for(self, batch: Batch) -> None:
         """Receives the next reply, unless `batch` has already arrived."""
@@ -232,7 +253,7 @@ def serve(
         replies.setblocking(True)
         requests = Connection(os.dup(replies.fileno()))
         while True:
-            request = requests.recv()
+            request = receive_request(requests, replies)
             started = monotonic_ns()
             try:
                 try:
@@ -248,6 +269,15 @@ def serve(
             os.close(file)
     finally:
         os._exit(1)
+
+
+def receive_request(requests: Connection, same_socket: socket.socket) -> Request:
+    request: Request
+    request, raw_samples = requests.recv()
+    if raw_samples is None:
+        return request
+    _, [descriptor], _, _ = socket.recv_fds(same_socket, len(RAW_FILE_MESSAGE), 1)
+    return request._replace(raw=RawFile(descriptor, raw_samples))
 
 
 def end_children_with_this_process() -> None:

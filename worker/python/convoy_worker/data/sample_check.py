@@ -98,6 +98,9 @@ class SampleCheck:
 
     def load(self, request: Request) -> Any:
         """Loads a batch like `Datasets.load`, after running a comparison if one is due."""
+        if request.raw:
+            # Each load gets new copies of raw samples, so changes to them can't accumulate.
+            return self.datasets.load(request)
         now = time.monotonic()
         self.credit_s += TIME_SHARE * min(now - self.latest_load, MAX_CREDITED_GAP_S)
         self.latest_load = now

@@ -28,6 +28,7 @@ from convoy_worker.script.stated_batch import stated_batch
 from convoy_worker.tensors.packing import pack, unpack
 
 WHEN = "between the original process and a fresh process that continues from the same state"
+RANDOM_DECODE_CURE = "if decode() augments, define validation_decode(sample) without that"
 # How many epochs at each end of the job are tried, since training recipes tend to change their
 # augmentation in the first or last epochs.
 CHECKED_EPOCHS = 25
@@ -65,6 +66,7 @@ class Trial:
         loaders = self.replica.trial_loaders
         if loaders is None:
             return
+        first_raw_requests = self.replica.datasets.first_raw_requests
         digests = set(map(batch_digest, loaders.load(self.first_request(is_training=True))))
         if len(digests) > 1 and self.replica.is_bitwise:
             raise ScriptError(
@@ -72,13 +74,16 @@ class Trial:
                 hint=[FORK_CURE, RANDOMNESS_CURE],
                 code=Code.NONDETERMINISTIC,
             )
-        if self.replica.datasets.validation_samples:
+        if self.replica.datasets.validation_samples or "validation" in first_raw_requests:
             loaders.load(self.first_request(is_training=False))
         loaders.close()
 
     def first_request(self, is_training: bool) -> Request:
         """A data shard from the start of a split."""
         replica = self.replica
+        split = "training" if is_training else "validation"
+        if split in replica.datasets.first_raw_requests:
+            return replica.datasets.first_raw_requests[split]
         if is_training and replica.sampler:
             return replica.sampler.request(0, 0)
         samples = replica.datasets.samples if is_training else replica.datasets.validation_samples
@@ -187,14 +192,15 @@ class Trial:
     def is_validation_random(self) -> bool:
         """Whether a validation batch depends on the seed. This overwrites the seeder's job seed."""
         datasets = self.replica.datasets
-        if not datasets.validation_samples:
+        indexes = list(range(min(datasets.validation_samples, CHECKED_SAMPLES)))
+        request = Request(is_training=False, epoch=0, indexes=indexes)
+        request = datasets.first_raw_requests.get("validation", request)
+        if not request.indexes:
             return False
         digests = set()
         for seed in range(CHECKED_SEEDS):
             datasets.seeder.job_seed = seed
-            indexes = list(range(min(datasets.validation_samples, CHECKED_SAMPLES)))
-            batch = datasets.load(Request(is_training=False, epoch=0, indexes=indexes))
-            digests.add(batch_digest(batch))
+            digests.add(batch_digest(datasets.load(request)))
         return len(digests) > 1
 
     def batch_advice(
@@ -232,6 +238,7 @@ class Trial:
                 Code.NONDETERMINISTIC,
                 "validation batches are augmented at random",
                 f"check their transforms, and {script.terms.random_collate_cure}",
+                *([RANDOM_DECODE_CURE] if "decode" in script.functions else []),
             )
         if extra := self.replica.extra_state_names():
             script.warn(

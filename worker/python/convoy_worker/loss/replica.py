@@ -43,7 +43,7 @@ from convoy_worker.training.replica import Replica
 class RunResults(NamedTuple):
     # The largest absolute value of each gradient.
     magnitudes: list[float]
-    # `losses` and `logged` have one entry per shard.
+    # `losses` has one entry per shard, and `logged` one per shard whose share is not 0.
     losses: list[float]
     logged: list[list[tuple[str, float]]]
     # Whether every shard's changes to the model's buffers were finite.
@@ -171,7 +171,8 @@ class LossReplica(Replica):
         """
         with self.kernels.strict_determinism():
             self.gradients.backward(loss * (share * loss_scale), link, is_last)
-        # A share of 0 comes from `contribute_zeros`. It has no results or values to report.
+        # A share of 0 comes from `contribute_zeros`, or from a shard of which `decode` has dropped
+        # every sample. It has no results or values to report.
         self.is_spare = not share
         self.losses.append(loss.detach().to(self.device))
         if not self.is_spare:
@@ -201,8 +202,8 @@ class LossReplica(Replica):
     def read_results(self) -> RunResults:
         """Reads all results of the run, including those per sample, with a single GPU sync."""
         shards = len(self.losses)
-        # Per-sample results are reported only if every shard has them.
-        by_sample = self.sample_results if len(self.sample_results) == shards else []
+        # Per-sample results are reported only if every shard with a share has them.
+        by_sample = self.sample_results if len(self.sample_results) == len(self.logged) else []
         scalars = torch.stack(self.losses + self.buffers_are_finite)
         vectors = [
             scalars,

@@ -31,6 +31,8 @@ MAX_LISTED_NAMES = 5
 MAX_HINTS = 3
 # The exception attribute that describes the sample that the dataset was reading.
 SAMPLE_ATTRIBUTE = "convoy_sample"
+# The exception attribute that marks that sample as the cause, so that every node would fail.
+BROKEN_SAMPLE_ATTRIBUTE = "convoy_is_sample_broken"
 # The exception attribute that holds the `Note` of `noting`.
 NOTE_ATTRIBUTE = "convoy_note"
 
@@ -176,6 +178,8 @@ def classify(error: BaseException, note: Note | None = None) -> ConvoyError:
     is_misuse = any(part in message for part in SCRIPTS_DEVICE_ERRORS)
     is_device_fault = DEVICE_ERROR.search(str(error)) and not is_misuse
     is_node_error = isinstance(error, NODE_ERRORS) or is_device_fault
+    if vars(error).get(BROKEN_SAMPLE_ATTRIBUTE):
+        is_node_error = False
     note = note or explain(error, message)
     sample = vars(error).get(SAMPLE_ATTRIBUTE)
     # An error with a known cause is not a bug in Convoy, wherever it was raised.

@@ -81,7 +81,8 @@ class RankReplica(TrainerLoopReplica):
         optimizer_hooks.install(self)
 
     def build_model(self) -> dict[str, Any]:
-        if self.datasets.validation_samples or self.script.has_data:
+        _, raw_test_samples = self.script.stream_samples
+        if self.datasets.validation_samples or self.script.has_data or raw_test_samples:
             self.require_evaluate()
         self.ranks = LocalRanks(
             self.script, self.setup, self.training["seed"], self.script.schedule_settings()

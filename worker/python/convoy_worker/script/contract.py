@@ -36,6 +36,8 @@ MODEL_FUNCTIONS = ("model", "loss", "optimizer", "after_step", "evaluate")
 # These two are in the contract only if the spec sets `python.sampler` or `python.report`.
 SAMPLER_FUNCTION = {"sampler": ("dataset",)}
 REPORT_FUNCTION = {"report": ("model", "progress")}
+# These are in the contract only with `python.decode`.
+DECODE_FUNCTIONS = {"decode": ("sample",), "validation_decode": ("sample",)}
 # What a script of each form must define, apart from its data.
 TRAINING_FUNCTIONS = {"loss": ("model", "loss", "optimizer"), "step": ("setup", "step")}
 # Any one of these shows that a script was written for Convoy.
@@ -61,6 +63,8 @@ def contract_for(python: dict[str, Any]) -> dict[str, tuple[str, ...]]:
         contract.update(STEP_FUNCTIONS)
     if python.get("sampler"):
         contract.update(SAMPLER_FUNCTION)
+    if python.get("decode"):
+        contract.update(DECODE_FUNCTIONS)
     if python.get("report"):
         contract.update(REPORT_FUNCTION)
     return contract
@@ -84,6 +88,10 @@ def misspelled_functions(module: types.ModuleType, undefined: list[str]) -> dict
 def is_function(value: object) -> bool:
     """Excludes modules: a global such as `model = Net()` is callable, but is not a function."""
     return callable(value) and not isinstance(value, nn.Module)
+
+
+def argument_names(function: Any) -> list[str]:
+    return list(inspect.signature(function).parameters)
 
 
 def accepts(value: Any, arguments: tuple[str, ...]) -> bool:

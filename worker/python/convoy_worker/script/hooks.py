@@ -33,6 +33,11 @@ class Hooks:
         self.summarize_outputs: Callable[[list[Any]], dict[str, Any]] | None = None
         # Set by an adapter. Writes the files that are needed besides the weights to use the model.
         self.save_model_files: Callable[[Path], None] | None = None
+        # With `python.decode`, replaces the script's `decode` and `validation_decode`. Takes a raw
+        # sample, the index of its source, and whether it is for training.
+        self.decode_sample: Callable[[dict[str, Any], int, bool], Any] | None = None
+        # The script's objects that `decode_sample` uses, by name. Their generators are seeded.
+        self.decode_roots: dict[str, Any] = {}
 
         # The remaining hooks are for an adapter whose `step` runs the Trainer's own loop.
 

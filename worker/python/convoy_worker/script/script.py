@@ -25,6 +25,7 @@ from convoy_worker.process.warning_log import WarningLog
 from convoy_worker.script.command_line import CommandLine, with_hydra_folder
 from convoy_worker.script.contract import (
     CONTRACT,
+    DECODE_FUNCTIONS,
     PORTED_FUNCTIONS,
     PROVIDED,
     REPORT_FUNCTION,
@@ -32,19 +33,17 @@ from convoy_worker.script.contract import (
     STEP_FUNCTIONS,
     TRAINING_FUNCTIONS,
     accepts,
+    argument_names,
     contract_for,
     follows_trainer,
     is_function,
-    misspelled_functions,
 )
+from convoy_worker.script.function_checks import check_functions
 from convoy_worker.script.hooks import Hooks
-from convoy_worker.script.importing import PORTING_CURE, import_script, trains_at_import
+from convoy_worker.script.importing import import_script, trains_at_import
 from convoy_worker.script.refusals import Refusals
 from convoy_worker.script.takeover import starts_a_trainer
 from convoy_worker.script.terms import terms_for
-
-# A script must define those of these functions that are in its contract.
-REQUIRED_FUNCTIONS = ("model", "setup", "dataset", "loss", "step", "optimizer", "sampler", "report")
 
 
 class Script(Hooks):
@@ -77,6 +76,11 @@ class Script(Hooks):
         # Whether the spec has a [data] table, so that Convoy's readers supply the batches. Only
         # then is the number of classes provided.
         self.has_data = "classes" in provided
+        # With `python.decode`, [data] has raw samples instead, and `has_data` is False.
+        self.has_decode: bool = python.get("decode", False)
+        self.data: dict[str, Any] = spec.get("data") or {}
+        # The numbers of raw training and test samples; see `interface.import_script`.
+        self.stream_samples: tuple[int, int] = self.data.get("samples", (0, 0))
         # The default of each parameter, or None if it has none that the spec could hold.
         self.defaults: dict[str, Any] = {}
         # Remarks for the report of `convoy new` and `convoy validate`. Workers log only warnings.
@@ -116,7 +120,7 @@ class Script(Hooks):
         self.note_unused_functions()
         adapt(self)
         Job.collate_cures = (self.terms.padding_cure,)
-        self.check_functions()
+        check_functions(self)
         # The same functions, wrapped by `bind` to need only their positional arguments.
         self.bound = {
             name: self.bind(function, len(self.contract[name]))
@@ -204,7 +208,8 @@ class Script(Hooks):
 
     def defines(self, names: Iterable[str]) -> bool:
         """Whether the script has all these functions, whatever its spec says."""
-        known: dict[str, tuple[str, ...]] = {**CONTRACT, **STEP_FUNCTIONS, **SAMPLER_FUNCTION}
+        known: dict[str, tuple[str, ...]] = {**CONTRACT, **STEP_FUNCTIONS}
+        known.update(**SAMPLER_FUNCTION, **DECODE_FUNCTIONS)
         return all(accepts(vars(self.module).get(name), known[name]) for name in names)
 
     def note_unused_functions(self) -> None:
@@ -226,7 +231,19 @@ class Script(Hooks):
             and not self.defines(TRAINING_FUNCTIONS["loss"])
         ):
             need("python.form", "step")
-        if not self.has_sampler and not self.has_data and self.defines(SAMPLER_FUNCTION):
+        if self.has_data and self.defines_decode():
+            self.warn(
+                Code.CHANGED_TRAINING,
+                "Convoy does not call decode()",
+                'to enable it, set python.decode = true and data.format = "raw"',
+            )
+        if self.has_decode and self.defines(SAMPLER_FUNCTION):
+            self.warn(
+                Code.CHANGED_TRAINING,
+                "Convoy does not call sampler(), since it orders the samples of [data] itself",
+                "to draw some samples more often, give them a source of their own in data.sources",
+            )
+        elif not self.has_sampler and not self.has_data and self.defines(SAMPLER_FUNCTION):
             need("python.sampler", True)
             self.warn(
                 Code.CHANGED_TRAINING,
@@ -239,8 +256,11 @@ class Script(Hooks):
         function: Any = vars(self.module).get("report")
         if not accepts(function, REPORT_FUNCTION["report"]):
             return False
-        argument_names = list(inspect.signature(function).parameters)
-        return argument_names[1:2] == ["progress"]
+        return argument_names(function)[1:2] == ["progress"]
+
+    def defines_decode(self) -> bool:
+        """The name is common, so `decode` counts only if its first argument is `sample`."""
+        return self.defines(["decode"]) and argument_names(self.module.decode)[:1] == ["sample"]
 
     def schedule_settings(self) -> list[object]:
         """The values that a scheduler may depend on. Existing checkpoints store a digest of the
@@ -303,55 +323,6 @@ class Script(Hooks):
             subject,
             hint=f"give the argument a default, or pass `--set python.parameters.{name}=VALUE`",
         )
-
-    def check_functions(self) -> None:
-        required = [name for name in REQUIRED_FUNCTIONS if name in self.contract]
-        if self.has_data:
-            required.remove("dataset")
-        missing = [
-            f"{name}({', '.join(self.contract[name])})"
-            for name in required
-            if name not in self.functions
-        ]
-        if missing:
-            cure = PORTING_CURE
-            for form, functions in TRAINING_FUNCTIONS.items():
-                if form != self.form and self.defines(functions):
-                    cure = (
-                        f'to use the functions that it already defines, set python.form = "{form}"'
-                    )
-                    break
-            if self.may_need_main():
-                cure = "to use its Trainer instead, set python.main = true"
-            error = ScriptError(f"{self.path.name} must define {', '.join(missing)}", hint=cure)
-            members = vars(self.module)
-            taken = [name for name in required if name in members and name not in self.functions]
-            # A script that has not been ported has such variables too, but needs the other cure.
-            if len(taken) == len(missing) < len(required) and not self.may_need_main():
-                kind = type(members[taken[0]]).__name__
-                error.causes = [f"`{taken[0]}` is a variable of type {kind}, not a function"]
-                error.hints = [
-                    f"move its code into `def {missing[0]}:`, or rename it if that function exists"
-                ]
-            raise error
-        data_functions = [name for name in self.functions if name.endswith(("dataset", "collate"))]
-        if self.has_data and data_functions:
-            raise ScriptError(
-                f"{self.path.name} defines {data_functions[0]}(), but the job spec has [data]",
-                hint="remove one of them",
-            )
-        for name, function in self.functions.items():
-            if not accepts(function, self.contract[name]):
-                raise ScriptError(
-                    f"{self.path.name}: {name}() must take the arguments "
-                    f"({', '.join(self.contract[name])})"
-                )
-        if not self.is_main:
-            undefined = [name for name in self.contract if name not in self.functions]
-            for name, similar in misspelled_functions(self.module, undefined).items():
-                if name not in self.contract:
-                    problem = f"Convoy does not call {name}()"
-                    self.warn(Code.CHANGED_TRAINING, problem, f"did you mean {similar}()?")
 
     def check_parameters(self) -> None:
         for name in self.parameters:

@@ -23,14 +23,13 @@ from torch import Tensor
 
 from convoy_worker.data.datasets import BatchSource, Datasets
 from convoy_worker.data.fork_hazards import warn_of_fork_hazards
-from convoy_worker.data.loading import Batch, Loader, Request
+from convoy_worker.data.loading import Loader
 from convoy_worker.data.read_ahead import ReadAhead
 from convoy_worker.data.sample_check import Rules, SampleCheck
 from convoy_worker.data.sampler import Sampler
-from convoy_worker.data.samples import Image
 from convoy_worker.data.trial_loaders import TrialLoaders
 from convoy_worker.process import versions
-from convoy_worker.process.errors import Code, ConvoyError, ScriptError
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.lifecycle import importing_torch
 from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import WarningLog
@@ -45,7 +44,7 @@ from convoy_worker.tensors.gpu import digest_on
 from convoy_worker.tensors.kernel_settings import KernelSettings
 from convoy_worker.tensors.packing import Tensors
 from convoy_worker.training import kept_metrics
-from convoy_worker.training.debugging import Debugging
+from convoy_worker.training.batch_loading import BatchLoading
 from convoy_worker.training.evaluation import Evaluation
 from convoy_worker.training.loss_form import split_result
 from convoy_worker.training.progress import Progress
@@ -54,7 +53,7 @@ from convoy_worker.training.reports import save_images
 AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
 
 
-class Replica(Debugging, ABC):
+class Replica(BatchLoading, ABC):
     def __init__(
         self,
         spec: dict[str, Any],
@@ -101,7 +100,7 @@ class Replica(Debugging, ABC):
         self.script.notes += versions.TORCH.notes(torch.__version__)
         self.adapt_script()
         self.datasets = Datasets(self.script, self.seeder)
-        self.sampler: Sampler | None = None
+        self.sampler = None
         if self.script.has_sampler:
             self.sampler = Sampler(self.script, self.datasets.training, self.training, data_shards)
         # Scripts with ranks or a sampler tend to rely on the batch size in their code, so have
@@ -218,6 +217,7 @@ class Replica(Debugging, ABC):
             prefer_native_roi_align()
         modules = script.modules()
         dataset_roots = {"dataset": datasets.training, "validation_dataset": datasets.validation}
+        dataset_roots.update(script.decode_roots)
         # The script's Python objects. They are searched for random generators to seed, and the
         # reproducibility checks watch them for changes.
         self.attributes = Attributes({**roots, **dataset_roots}, modules)
@@ -234,39 +234,6 @@ class Replica(Debugging, ABC):
         self.read_ahead = ReadAhead(self.device)
         return self.build_state()
 
-    def request_batch(self, is_training: bool, epoch: int, indexes: list[int]) -> Batch:
-        """Starts loading these samples, without waiting. Pass the result to `fetch`."""
-        return self.submit(Request(is_training, epoch, indexes))
-
-    def request_draws(self, epoch: int, position: int, samples: int) -> tuple[Batch, list[int]]:
-        """Requests the sampler's batch at `position` of an epoch. Also returns its indexes."""
-        assert self.sampler
-        request = self.sampler.request(epoch, position, samples)
-        return self.submit(request), request.indexes
-
-    def submit(self, request: Request) -> Batch:
-        batch = self.loader.submit(request)
-        # When the batch is freed, its file is closed on the background thread.
-        batch.close = self.read_ahead.close_later
-        return batch
-
-    def start_reading(self, source: BatchSource) -> None:
-        """Starts reading a batch that `fetch` will be asked for next."""
-        self.read_ahead.start(source)
-
-    def nanoseconds_per_batch(self) -> int:
-        return self.loader.nanoseconds_per_batch()
-
-    def sampler_digest(self, epoch: int) -> str:
-        assert self.sampler
-        return self.sampler.digest(epoch)
-
-    def describe_sample(self, index: int, with_image: bool) -> tuple[str | None, Image | None]:
-        return self.datasets.describe(index, with_image)
-
-    def class_names(self) -> list[str]:
-        return self.datasets.class_names()
-
     def warn(self, code: str, headline: str, hints: list[str]) -> None:
         self.warning_log.warn(Code(code), headline, *hints)
 
@@ -276,18 +243,6 @@ class Replica(Debugging, ABC):
 
     def enforce_refusals(self) -> None:
         self.script.refusals.enforce()
-
-    def fetch(self, source: BatchSource) -> Any:
-        """Waits for the batch, and returns a new copy of it on the device."""
-        try:
-            return self.read_ahead.fetch(source)
-        except ConvoyError:
-            if self.debugger and isinstance(source, Batch):
-                # The exception was raised in a loader process, so load the batch again here, where
-                # the debugger can stop at it.
-                with self.debugger.examining_exceptions("the dataset"):
-                    self.datasets.load(source.request)
-            raise
 
     def digest(self, tensors: Iterable[Tensor]) -> str:
         return digest_on(self.device, tensors)
