@@ -1,6 +1,8 @@
 //! Jobs that stream from a mock bucket wait while it is unavailable, and end with the weights of
 //! one undisturbed worker.
 
+mod forks;
+
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;

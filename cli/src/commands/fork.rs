@@ -239,6 +239,13 @@ async fn prepare_fork(
     );
     let started_epochs = checkpoint.manifest.step.0.div_ceil(audit.steps_per_epoch);
     changes::check_freeze_epochs(spec, &fork, started_epochs)?;
+    changes::check_streamed_order(
+        spec,
+        &fork,
+        checkpoint.manifest.step.0,
+        ledger.plan()?.pass.steps(),
+        parent.view.checkpoints.iter().map(|manifest| manifest.step),
+    )?;
     if checkpoint.manifest.is_final {
         changes::check_finished_parent(spec, &fork, checkpoint.manifest.step.0, &audit).map_err(
             |mut error| {

@@ -19,6 +19,7 @@ mod index_writing;
 pub(crate) mod indexing;
 mod objects;
 pub(crate) mod order;
+mod order_sum;
 pub(crate) mod range_reader;
 pub(crate) mod read_ahead;
 pub(crate) mod sample_table;
@@ -44,6 +45,7 @@ use self::counted::CountedShard;
 pub use self::index_writing::{ExistingIndexes, IndexReport, write_indexes};
 pub use self::indexing::{IndexOptions, IndexPeer, ScanStore, ScanTask, SendToPeer};
 pub(crate) use self::objects::find_foreign_object;
+pub use self::order_sum::hash_sum_before;
 use self::shard_index::ShardIndex;
 pub use self::shard_index::{
     INDEX_EXTENSION, INFO_FILE, is_index_file, parse_index_file, write_index_file,

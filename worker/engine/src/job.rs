@@ -35,6 +35,9 @@ pub struct JobPlan {
     /// needs no more memory than training. The size depends only on the spec, never on the number
     /// of workers.
     pub evaluation: EvaluationSizes,
+    /// For a fork of streamed data: the hash sum that its own order gives the steps of its first
+    /// epoch that the parent has trained.
+    pub streamed_fork_sum: Option<u64>,
 }
 
 impl JobPlan {
@@ -73,6 +76,7 @@ impl JobPlan {
             samples,
             timeline,
             evaluation,
+            streamed_fork_sum: None,
         })
     }
 

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_common::ids::{Position, ShardIndex};
+use convoy_common::ids::{Position, ShardIndex, StepIndex};
 use convoy_common::spec::{DataFiles, DataSpec, JobSpec};
 use convoy_common::task::Task;
+use convoy_data::stream::hash_sum_before;
 use convoy_data::{
     BalancedEpochs, BatchMaker, BatchRequest, DataError, Dataset, Files, Fingerprint, Layout,
     PinBatch, Pipeline, SampleOrdering, Splits, Transform,
@@ -89,7 +90,12 @@ impl Readers {
     pub fn plan(&self, spec: &JobSpec) -> Result<JobPlan, EngineError> {
         let validation = self.splits.validation.as_ref();
         let validation_samples = validation.map_or(0, |split| split.len() as u64);
-        JobPlan::new(spec, &self.fingerprint, validation_samples)
+        let mut plan = JobPlan::new(spec, &self.fingerprint, validation_samples)?;
+        if let Some(fork) = &spec.fork {
+            let (train, step) = (&*self.splits.train, StepIndex(fork.step));
+            plan.streamed_fork_sum = hash_sum_before(train, &plan.samples, self.seed, step);
+        }
+        Ok(plan)
     }
 
     /// Starts a pipeline that yields [`JobPlan::requests`].

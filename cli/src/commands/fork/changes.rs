@@ -87,6 +87,36 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
     .into())
 }
 
+/// Rejects other data shards within a pass over streamed data, since each data shard reads its own
+/// share of the pass. `step` is the fork point, and `checkpoints` are the steps of all of the
+/// parent's checkpoints.
+pub(super) fn check_streamed_order(
+    parent: &JobSpec,
+    fork: &JobSpec,
+    step: u64,
+    steps_per_pass: u64,
+    checkpoints: impl Iterator<Item = u64>,
+) -> Result<(), UsageError> {
+    let (old_shards, new_shards) = (parent.data_shards(), fork.data_shards());
+    let ends_pass = |step: &u64| step.is_multiple_of(steps_per_pass);
+    if parent.streaming().is_none() || old_shards == new_shards || ends_pass(&step) {
+        return Ok(());
+    }
+    let error = UsageError::new(format!(
+        "a fork with {new_shards} data shards instead of {old_shards} would repeat samples, \
+         because step {step} is within a pass over streamed data, whose order depends on them"
+    ));
+    let error = match checkpoints.filter(ends_pass).max() {
+        Some(step) => error.hint(format!("add --step {step}, which is the end of a pass")),
+        None => error.hint(format!(
+            "fork a checkpoint whose step is a multiple of {steps_per_pass}, once there is one"
+        )),
+    };
+    Err(error.hint(format!(
+        "or keep training.data_shards = {old_shards}, and at most as many workers"
+    )))
+}
+
 /// Checks that a fork can continue a parent that has finished after `step` steps. With early
 /// stopping, the fork needs further steps and, if the parent stopped early, more patience. The
 /// error's headline lacks its subject, the checkpoint.

@@ -47,8 +47,7 @@ impl LoadedJob {
         if spec.checkpoints.bucket.is_some() && !files.is_streamed() {
             job.dataset.index_hash = files.hash_with_contents(job.dataset.index_hash);
         }
-        super::restore::restore_fork(&spec, job.plan.timeline, &mut *engine)
-            .map_err(EngineError::Fatal)?;
+        super::restore::restore_fork(&spec, &job.plan, &mut *engine).map_err(EngineError::Fatal)?;
         let samples = job.dataset.train_samples;
         tracing::info!(
             samples,

@@ -7,8 +7,8 @@ use convoy_checkpoint::{Manifest, OwnedTensor, Spool, StoredCheckpoint, TensorVi
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Phase, StepIndex};
 use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource};
-use convoy_common::timeline::JobTimeline;
-use convoy_engine::{Engine, EngineError, diagnose};
+use convoy_engine::{Engine, EngineError, JobPlan, diagnose};
+use convoy_step::state::Accounting;
 
 /// A committed checkpoint and its folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,13 +31,13 @@ pub(super) fn restore(checkpoint: &Checkpoint, engine: &mut dyn Engine) -> Resul
 /// Gives the engine of a fork the state of its parent. Does nothing for other jobs.
 pub(super) fn restore_fork(
     spec: &JobSpec,
-    timeline: JobTimeline,
+    plan: &JobPlan,
     engine: &mut dyn Engine,
 ) -> Result<(), Diagnostic> {
     let Some(fork) = &spec.fork else {
         return Ok(());
     };
-    continue_parent(spec, fork, timeline, engine).map_err(|error| Diagnostic {
+    continue_parent(spec, fork, plan, engine).map_err(|error| Diagnostic {
         headline: fork.mismatch(error.headline).to_string(),
         ..error
     })
@@ -46,7 +46,7 @@ pub(super) fn restore_fork(
 fn continue_parent(
     spec: &JobSpec,
     fork: &ForkSpec,
-    timeline: JobTimeline,
+    plan: &JobPlan,
     engine: &mut dyn Engine,
 ) -> Result<(), Diagnostic> {
     let invalid = |headline| Diagnostic::error(Code::INVALID_VALUE, headline);
@@ -62,19 +62,49 @@ fn continue_parent(
         let error = invalid("the script has stopped the training at this step");
         return Err(error.hint("fork an earlier checkpoint with --step"));
     }
-    let counts = engine.state_counts();
+    let (counts, timeline) = (engine.state_counts(), plan.timeline);
     let (samples, best) = (counts.accounting.samples, counts.best);
     if timeline.phase_after_restore(StepIndex(fork.step), samples, best) == Phase::Finish {
         let hint = format!("raise {} or training.patience", spec.training.length_key());
         return Err(invalid("nothing is left to train").hint(hint));
     }
+    if fork.step.is_multiple_of(timeline.steps_per_epoch) {
+        return Ok(());
+    }
     // `samples` counts the current epoch's samples, so 0 means that an epoch has just ended.
-    if samples == 0 && !fork.step.is_multiple_of(timeline.steps_per_epoch) {
+    if samples == 0 {
         // The checkpoint was written after the evaluation of a short last epoch.
         let headline = "training can't continue from the end of a last epoch that was cut short";
         return Err(invalid(headline).hint("fork an earlier checkpoint with --step"));
     }
-    Ok(())
+    check_order(spec, plan, StepIndex(fork.step), counts.accounting)
+}
+
+/// Checks that the samples that the parent has `trained` on in an unfinished epoch are those that
+/// the fork's own order puts before `step`.
+fn check_order(
+    spec: &JobSpec,
+    plan: &JobPlan,
+    step: StepIndex,
+    trained: Accounting,
+) -> Result<(), Diagnostic> {
+    let planned = plan.samples.sums_until(step, spec.training.seed);
+    let hash_sum = plan.streamed_fork_sum.unwrap_or(planned.hash_sum);
+    if (trained.samples, trained.hash_sum) == (planned.samples, hash_sum) {
+        return Ok(());
+    }
+    let headline = format!(
+        "it would read epoch {} in another order, and so repeat some of the {} samples before \
+         step {step} and leave out others",
+        planned.epoch.next(),
+        trained.samples
+    );
+    let cause = "the order depends on the seed and the batches, and for streamed data also on the \
+                 data shards, the sizes of the samples and the index files";
+    Err(Diagnostic::error(Code::DATA_MISMATCH, headline)
+        .cause(cause)
+        .hint("fork a checkpoint at the end of an epoch with --step")
+        .hint("or restore the original data and settings"))
 }
 
 fn restore_file(path: &Path, fork: &ForkSpec, engine: &mut dyn Engine) -> anyhow::Result<()> {
