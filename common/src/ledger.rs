@@ -8,6 +8,7 @@
 //! those of the whole dataset. A job that uses only full batches does not see each sample once per
 //! epoch, so it counts batch positions (*draws*) instead; see [`crate::sample_plan`].
 
+mod batch_changes;
 mod epoch_records;
 mod recovery;
 
@@ -130,7 +131,10 @@ pub struct Audit {
     pub total_steps: u64,
     /// Epochs whose sums match the dataset.
     pub proven_epochs: u32,
-    /// Samples consumed by the proven epochs.
+    /// Complete epochs that are not proven, because a fork has repeated or omitted samples in them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub inexact_epochs: u32,
+    /// Samples consumed by the proven epochs, but see [`Ledger::has_uncounted_draws`].
     pub proven_samples: u64,
     /// The proven samples of a last epoch that the script has cut short.
     #[serde(skip_serializing_if = "is_default")]
@@ -171,13 +175,14 @@ impl Ledger {
     /// # Errors
     /// If the job has too few samples for its batches.
     pub fn plan(&self) -> Result<SamplePlan, PlanError> {
-        SamplePlan::new(
+        let plan = SamplePlan::new(
             self.samples,
             self.global_batch,
             self.data_shards,
             self.epochs,
             self.batching,
-        )
+        )?;
+        Ok(plan.for_fork(self.fork.as_ref()))
     }
 
     /// Verifies that each sample entered the job's history exactly once per epoch.
@@ -206,6 +211,7 @@ impl Ledger {
         self.check_chain(&chain, &mut audit);
         self.check_epochs(&plan, &mut audit);
         self.check_cut_epoch(&plan, &mut audit);
+        self.discount_batch_changes(&plan, &mut audit);
         // Each rollback repeats the steps between its start and the step that had been reached.
         for restore in self
             .generations

@@ -13,7 +13,7 @@ use crate::ids::{EpochIndex, ShardIndex, StepIndex};
 use crate::ledger::EpochSums;
 use crate::order::{SampleOrder, dataset_hash_sum, sample_hash};
 use crate::partition::{EpochPlan, PlanError};
-use crate::spec::JobSpec;
+use crate::spec::{BatchChange, ForkSpec, JobSpec};
 
 /// How a job cuts its passes into batches, and its steps into epochs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +53,8 @@ pub struct SamplePlan {
     total_steps: u64,
     /// Whether the audit hashes draws instead of sample indexes; see `audited_entry`.
     counts_draws: bool,
+    /// An epoch that counts draws in any case, because a fork has changed its order.
+    reordered_epoch: Option<EpochIndex>,
 }
 
 impl SamplePlan {
@@ -100,7 +102,18 @@ impl SamplePlan {
         let training = &spec.training;
         let batch = training.global_batch.into();
         let shards = spec.data_shards();
-        Self::new(samples, batch, shards, training.epochs, spec.batching())
+        let plan = Self::new(samples, batch, shards, training.epochs, spec.batching())?;
+        Ok(plan.for_fork(spec.fork.as_ref()))
+    }
+
+    /// Makes the audit count draws in an epoch in which the fork repeats or omits samples.
+    #[must_use]
+    pub fn for_fork(self, fork: Option<&ForkSpec>) -> Self {
+        let latest = fork.and_then(|fork| fork.inexact_changes().next_back());
+        Self {
+            reordered_epoch: latest.map(BatchChange::epoch),
+            ..self
+        }
     }
 
     /// Epochs that each take every sample once.
@@ -111,6 +124,7 @@ impl SamplePlan {
             steps_per_epoch: pass.steps(),
             total_steps: pass.steps().saturating_mul(epochs.into()),
             counts_draws: false,
+            reordered_epoch: None,
         }
     }
 
@@ -174,12 +188,19 @@ impl SamplePlan {
         dataset_hash_sum(self.epoch_samples(epoch))
     }
 
+    /// Whether the audit hashes draws instead of samples in the epoch that contains `step`.
+    #[must_use]
+    pub fn counts_draws_at(&self, step: StepIndex) -> bool {
+        let contains_step = |epoch| self.epoch_steps(epoch).contains(&step.0);
+        self.counts_draws || self.reordered_epoch.is_some_and(contains_step)
+    }
+
     /// The number that the audit hashes for `sample`, which is at `position` in `step`. Normally
     /// this is the sample's index. If epochs don't contain each sample exactly once, it is the
     /// index of the draw within the epoch instead.
     #[must_use]
     pub fn audited_entry(&self, step: StepIndex, position: u64, sample: u64) -> u64 {
-        if !self.counts_draws {
+        if !self.counts_draws_at(step) {
             return sample;
         }
         let draws_before_pass = step.0 / self.pass.steps() * self.pass.samples();
@@ -195,7 +216,8 @@ impl SamplePlan {
         let epoch = EpochIndex(u32::try_from(index).unwrap_or(u32::MAX));
         let start = StepIndex(self.epoch_steps(epoch).start);
         let samples = self.samples_before(steps) - self.samples_before(start);
-        let hash_sum = if self.counts_draws {
+        let is_whole = samples == self.epoch_samples(epoch);
+        let hash_sum = if is_whole || self.counts_draws_at(start) {
             dataset_hash_sum(samples)
         } else {
             let order = SampleOrder::new(seed, epoch, self.pass.samples());

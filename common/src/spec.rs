@@ -4,6 +4,7 @@
 //! validates files against them, and cross-field rules are in `spec/rules.rs`.
 
 mod augment;
+mod batch_change;
 mod batching;
 mod benchmark;
 mod checkpoints;
@@ -46,6 +47,7 @@ use crate::limits::{MAX_DATA_SHARDS, MAX_SPARES};
 
 pub use crate::document::DocumentErrors as SpecErrors;
 pub use augment::{AugmentPreset, AugmentSpec};
+pub use batch_change::BatchChange;
 pub use benchmark::{AllreduceBenchmark, AllreduceReport, MAX_ALLREDUCE_BYTES};
 pub use checkpoints::CheckpointSpec;
 pub use checks::ChecksSpec;

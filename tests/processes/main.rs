@@ -21,6 +21,7 @@ mod failed_tests;
 mod faults;
 mod forks;
 mod gallery;
+mod growth;
 mod hardware;
 mod hosts;
 mod images;

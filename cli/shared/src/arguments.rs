@@ -8,6 +8,7 @@ use clap::Args;
 use convoy_client::{Caller, CoordinatorAddress, Endpoints};
 use convoy_common::ids::{InvalidId, JobId};
 use convoy_common::limits::{MAX_DATA_SHARDS, MAX_SLOTS};
+use convoy_setup::commands::shell_quote;
 
 use crate::clusters::{self, ClusterSelection};
 
@@ -75,6 +76,27 @@ impl ClusterFlags {
     #[must_use]
     pub fn is_named(&self) -> bool {
         !self.lists.is_empty() || self.cluster.is_some()
+    }
+
+    /// The given flags for a suggested command, each after a space.
+    #[must_use]
+    pub fn repeated(&self) -> String {
+        let addresses = self.lists.iter().flat_map(Endpoints::addresses);
+        let addresses = Vec::from_iter(addresses.map(ToString::to_string)).join(",");
+        let path = |path: &PathBuf| path.display().to_string();
+        let flags = [
+            (
+                "coordinator",
+                Some(addresses).filter(|text| !text.is_empty()),
+            ),
+            ("cluster", self.cluster.clone()),
+            ("cluster-key", self.cluster_key.as_ref().map(path)),
+            ("credentials", self.credentials.as_ref().map(path)),
+        ];
+        let text = |(name, value): (&str, Option<String>)| {
+            value.map(|value| format!(" --{name} {}", shell_quote(&value)))
+        };
+        flags.into_iter().filter_map(text).collect()
     }
 
     /// Whether any of these flags was given.

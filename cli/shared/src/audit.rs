@@ -8,7 +8,7 @@ use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex};
 use convoy_common::ledger::{
     Audit, EpochSums, Ledger, LedgerEpoch, LedgerGeneration, comparability_note,
 };
-use convoy_common::spec::{Balance, JobSpec};
+use convoy_common::spec::{Balance, BatchChange, ForkSpec, JobSpec};
 use convoy_proto::v1;
 use convoy_wire::metrics::parse_skipped_samples;
 
@@ -83,13 +83,37 @@ fn parse_ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
 pub fn verdict(ledger: &Ledger, audit: &Audit) -> String {
     let mut samples = verdict_on_samples(ledger, audit);
     if let Some(fork) = &ledger.fork {
+        for change in fork.inexact_changes() {
+            let (epoch, job) = (change.epoch().next(), printable(&change.job));
+            let (effect, step) = (describe_inexact_samples(change), grouped(change.old_step));
+            samples +=
+                &format!("; but epoch {epoch} is not proven: {effect} after step {step} of {job}");
+        }
         let (steps, parent) = (count(fork.step, "step"), printable(&fork.job));
-        samples += &format!("; it shares its first {steps} with job {parent}");
+        samples += &match fork.own_change() {
+            Some(own) => format!(
+                "; it continues job {parent} after that job's step {}, with other batches",
+                grouped(own.old_step)
+            ),
+            None => format!("; it shares its first {steps} with job {parent}"),
+        };
     }
     match ledger.comparable_until {
         Some(step) => format!("{samples}; {}", comparability_note(step)),
         None => samples,
     }
+}
+
+/// Says how many samples a change of the batches repeats and leaves out.
+#[must_use]
+pub fn describe_inexact_samples(change: &BatchChange) -> String {
+    let parts = [
+        (change.repeated_samples, "repeated"),
+        (change.omitted_samples, "left out"),
+    ];
+    let parts = parts.into_iter().filter(|(samples, _)| *samples > 0);
+    let parts = parts.map(|(samples, fate)| format!("up to {} {fate}", count(samples, "sample")));
+    Vec::from_iter(parts).join(" and ")
 }
 
 fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
@@ -106,6 +130,10 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
         return format!("not exactly once: {first}{more}");
     }
     if audit.proven_epochs == 0 && audit.cut_epoch_samples == 0 {
+        let mut inexact = ledger.fork.iter().flat_map(ForkSpec::inexact_changes);
+        if inexact.next().is_some() {
+            return "no step is lost or repeated".to_owned();
+        }
         return "nothing is proven yet: no epoch is complete, but no sample has been lost or repeated so far".to_owned();
     }
     let sample_count = if ledger.is_resampled {
@@ -133,7 +161,10 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
             .then(|| format!("each of {samples} in the epoch that the script stopped"))
     };
     if ledger.batching.counts_draws() {
-        let draws = count(audit.proven_samples, "planned draw");
+        let draws = match ledger.has_uncounted_draws() {
+            true => "the planned draws".to_owned(),
+            false => count(audit.proven_samples, "planned draw"),
+        };
         let whole = (audit.proven_epochs > 0).then(|| format!("each of {draws} in {epochs}"));
         let parts = Vec::from_iter(whole.into_iter().chain(cut_epoch("planned draw")));
         return format!("exactly once: {}{skipped}", parts.join(", and "));

@@ -14,6 +14,7 @@ pub mod early_stop;
 pub mod failure;
 pub mod formatting;
 pub mod goodput;
+pub mod growth;
 pub mod host;
 pub mod inputs;
 mod interrupt;

@@ -201,7 +201,7 @@ fn check_init(
         spec.check_fork(data.train_samples, plan.steps_per_epoch())
             .map_err(|error| UsageError(error.diagnostic()))?;
         let rate = Schedule::from_spec(spec, plan.steps_per_epoch()).at(fork.step);
-        let (parent, step) = (printable(&fork.job), fork.step);
+        let (parent, step) = (printable(&fork.job), fork.parent_step());
         return Ok(Some(format!(
             "fork: continues job {parent} after step {step}, at a learning rate of {rate:.3e}"
         )));

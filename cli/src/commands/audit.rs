@@ -72,6 +72,10 @@ struct AuditJson<'a> {
 
 fn rows(job: &JobId, ledger: &Ledger, audit: &Audit) -> Vec<(&'static str, String)> {
     let total = audit.total_steps;
+    let mut proven_samples = grouped(audit.proven_samples);
+    if ledger.has_uncounted_draws() {
+        proven_samples += " since the batches changed";
+    }
     let mut rows = vec![
         ("job", job.to_string()),
         ("verdict", verdict(ledger, audit)),
@@ -79,7 +83,7 @@ fn rows(job: &JobId, ledger: &Ledger, audit: &Audit) -> Vec<(&'static str, Strin
             "epochs",
             format!("{} of {} proven", audit.proven_epochs, ledger.epochs),
         ),
-        ("samples", grouped(audit.proven_samples)),
+        ("samples", proven_samples),
         (
             "steps",
             format!("{} of {}", grouped(ledger.reached.0), grouped(total)),
@@ -102,7 +106,7 @@ fn format_history(ledger: &Ledger, contributions: &[Contribution]) -> String {
         format!(
             "job {}: steps 0 to {}, audited when it was forked",
             printable(&fork.job),
-            fork.step
+            fork.parent_step()
         )
     };
     let mut lines = Vec::from_iter(ledger.fork.iter().map(parent));

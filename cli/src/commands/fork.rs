@@ -5,6 +5,7 @@
 //! afterwards.
 
 mod author;
+mod batches;
 mod changes;
 
 use std::collections::BTreeMap;
@@ -17,16 +18,20 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use convoy_checkpoint::write_weights;
 use convoy_cli::audit::{audit_ledger, verdict};
-use convoy_cli::failure::UsageError;
+use convoy_cli::failure::{UsageError, emit};
+use convoy_cli::growth::fork_flags;
 use convoy_cli::inputs::InputUploader;
 use convoy_cli::settings::{parse_spec, spec_text};
 use convoy_client::{AccountsClient, JobsClient};
 use convoy_common::accounts::Role;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::inputs::InputKind;
+use convoy_common::ledger::{Audit, Ledger};
+use convoy_common::sample_plan::SamplePlan;
 use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource};
 use convoy_output::eprint_line;
 
+use self::batches::Batches;
 use super::block_on;
 use super::resubmit::{check_permission, check_uploads, original_request};
 use super::submission::{Wait, check_range, submit_job};
@@ -228,6 +233,8 @@ async fn prepare_fork(
     // overrides are applied again when the fork is started.
     let fork = apply_overrides(spec, arguments)?;
     changes::check(spec, &fork)?;
+    batches::check_sampler(spec, &fork)?;
+    check_workers(arguments, spec, &fork)?;
     let checkpoint = from_job::read(parent, arguments.choice, |_| Ok(())).await?;
     author::check(arguments, parent, spec, &checkpoint).await?;
     let (ledger, audit) = audit_ledger(parent.jobs.ledger(&parent.id).await?)?;
@@ -239,21 +246,7 @@ async fn prepare_fork(
     );
     let started_epochs = checkpoint.manifest.step.0.div_ceil(audit.steps_per_epoch);
     changes::check_freeze_epochs(spec, &fork, started_epochs)?;
-    changes::check_streamed_order(
-        spec,
-        &fork,
-        checkpoint.manifest.step.0,
-        ledger.plan()?.pass.steps(),
-        parent.view.checkpoints.iter().map(|manifest| manifest.step),
-    )?;
-    if checkpoint.manifest.is_final {
-        changes::check_finished_parent(spec, &fork, checkpoint.manifest.step.0, &audit).map_err(
-            |mut error| {
-                error.0.headline.insert_str(0, &format!("{checkpoint} "));
-                error
-            },
-        )?;
-    }
+    let point = fork_point(arguments, parent, spec, &ledger, &audit, &checkpoint)?;
     // Clusters of older releases reject `fork.earlier_code`, so set it only if the code has
     // changed.
     let has_changed_before = spec.fork.iter().any(|fork| !fork.earlier_code.is_empty());
@@ -261,22 +254,90 @@ async fn prepare_fork(
     if spec.python.is_some() && (has_new_code || has_changed_before) {
         earlier_code = job_code::history(&parent.view, spec.fork.as_ref());
     }
+    if let Some(change) = point.own_change() {
+        for code in &mut earlier_code {
+            code.first_step = change.convert(code.first_step - 1) + 1;
+        }
+    }
     spec.fork = Some(ForkSpec {
         earlier_code,
-        job: parent.id.to_string(),
-        step: checkpoint.manifest.step.0,
-        proven_epochs: audit.proven_epochs.min(checkpoint.manifest.epoch.0),
-        samples: ledger.samples,
-        steps_per_epoch: audit.steps_per_epoch,
+        ..point
     });
-    // Check the fork point together with the overrides.
-    let fork = JobSpec {
-        fork: spec.fork.clone(),
-        ..fork
-    };
-    fork.check_fork(ledger.samples, audit.steps_per_epoch)
-        .map_err(|error| UsageError(error.diagnostic()))?;
     Ok(checkpoint)
+}
+
+/// Checks and announces where the fork begins, and returns that without its `earlier_code`. If
+/// `spec` trains by steps, converts them to the fork's batches.
+fn fork_point(
+    arguments: &ForkArguments,
+    parent: &LocatedJob,
+    spec: &mut JobSpec,
+    ledger: &Ledger,
+    audit: &Audit,
+    checkpoint: &Checkpoint,
+) -> anyhow::Result<ForkSpec> {
+    let (original, parent_plan, manifest) = (spec.clone(), ledger.plan()?, &checkpoint.manifest);
+    let (resized, samples) = apply_overrides(spec, arguments)?.plan_for_fork(ledger.samples)?;
+    let (old_steps, new_steps) = (parent_plan.pass.steps(), resized.pass.steps());
+    spec.training.scale_steps(old_steps, new_steps);
+    let mut fork = apply_overrides(spec, arguments)?;
+    let fork_plan = SamplePlan::from_spec(&fork, samples)?;
+    let batches = Batches {
+        parent_id: &parent.id,
+        parent: &original,
+        parent_plan,
+        fork: &fork,
+        fork_plan,
+    };
+    let change = batches.change_at(manifest.step.0);
+    let checkpoints = parent.view.checkpoints.iter().map(|other| other.step);
+    let messages = change
+        .as_ref()
+        .map(|own| batches.describe(own, checkpoints));
+    let step = change.as_ref().map_or(manifest.step.0, |own| own.new_step);
+    if manifest.is_final {
+        let has_steps_left = step < fork_plan.total_steps();
+        changes::check_finished_parent(&original, &fork, manifest.step.0, audit, has_steps_left)
+            .map_err(|mut error| {
+                error.0.headline.insert_str(0, &format!("{checkpoint} "));
+                error
+            })?;
+    }
+    let inherited = original
+        .fork
+        .into_iter()
+        .flat_map(|fork| fork.batch_changes);
+    let point = ForkSpec {
+        job: parent.id.to_string(),
+        step,
+        proven_epochs: (audit.proven_epochs + audit.inexact_epochs).min(manifest.epoch.0),
+        samples,
+        steps_per_epoch: fork_plan.steps_per_epoch(),
+        earlier_code: Vec::new(),
+        batch_changes: inherited.chain(change).collect(),
+    };
+    fork.fork = Some(point.clone());
+    fork.check_fork(samples, point.steps_per_epoch)
+        .map_err(|error| UsageError(error.diagnostic()))?;
+    messages.iter().flatten().for_each(emit);
+    Ok(point)
+}
+
+/// Checks `--workers`, and names the settings that would allow more.
+fn check_workers(
+    arguments: &ForkArguments,
+    parent: &JobSpec,
+    fork: &JobSpec,
+) -> Result<(), UsageError> {
+    let Some(workers) = arguments.workers.map(|range| range.max) else {
+        return Ok(());
+    };
+    fork.check_workers(workers).map_err(|error| {
+        let is_too_many = workers > fork.elastic.max_workers;
+        let flags = fork_flags(parent, workers).filter(|_| is_too_many);
+        let hint = flags.map(|flags| format!("for that many, fork with {flags}"));
+        UsageError(error.diagnostic().hints(hint))
+    })
 }
 
 fn apply_overrides(spec: &JobSpec, arguments: &ForkArguments) -> anyhow::Result<JobSpec> {

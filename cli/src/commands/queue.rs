@@ -9,6 +9,7 @@ use comfy_table::Cell;
 use convoy_cli::display::list::{Column, list, or_dash};
 use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, one_line};
+use convoy_cli::growth;
 use convoy_client::JobsClient;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
@@ -38,11 +39,14 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
     block_on(arguments.control.with_client(job, async |jobs| {
         let submitted = explain_job_error(jobs, job, jobs.spec(job).await).await?;
         let spec = JobSpec::from_masked_json(&submitted.spec_json)?;
-        check_range(&spec, *workers).with_context(|| {
-            format!(
-                "cannot scale job {job} beyond the limits of its spec; submit a new job instead"
-            )
-        })?;
+        let locator = &arguments.control.locator;
+        let located = match &locator.work_dir {
+            Some(work_dir) => growth::local_job(job.as_str(), work_dir),
+            None => format!("{job}{}", locator.coordinators.repeated()),
+        };
+        let context = || format!("cannot scale job {job} beyond the limits of its spec");
+        growth::check_workers(&spec, workers.max, &located).with_context(context)?;
+        check_range(&spec, *workers).with_context(context)?;
         jobs.change(job, Some(*workers), None).await?;
         print_line(match workers.min {
             Some(min) => format!("job {job} now requests {min} to {} workers", workers.max),
@@ -52,21 +56,18 @@ pub(crate) fn scale(arguments: &ScaleArguments) -> anyhow::Result<ExitCode> {
             ),
         });
         warn_if_too_large(jobs, job).await;
-        if arguments.control.locator.work_dir.is_some() {
+        if locator.work_dir.is_some() {
             let slots: u32 = jobs.list_nodes().await?.iter().map(|node| node.slots).sum();
             if workers.max > slots {
-                emit(
-                    &Diagnostic::warning(
-                        Code::TOO_FEW_SLOTS,
-                        format!(
-                            "this local run has only {} for workers",
-                            count(slots.into(), "slot")
-                        ),
-                    )
-                    .hint(format!(
-                        "to continue with more workers, use `convoy fork {job}`"
-                    )),
-                );
+                let slots = count(slots.into(), "slot");
+                let headline = format!("this local run has only {slots} for workers");
+                let warning = Diagnostic::warning(Code::TOO_FEW_SLOTS, headline);
+                emit(&growth::with_fork_hint(
+                    warning,
+                    &spec,
+                    workers.max,
+                    &located,
+                ));
             }
         }
         Ok(ExitCode::SUCCESS)

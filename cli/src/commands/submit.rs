@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use convoy_cli::failure::{UsageError, diagnose, emit};
+use convoy_cli::growth;
 use convoy_cli::inputs::InputUploader;
 use convoy_cli::{spec_file, starting_weights};
 use convoy_client::JobsClient;
@@ -80,6 +81,8 @@ fn submit_with(
     let mut spec = arguments
         .spec
         .read(&JobLocator::cluster(&arguments.coordinators))?;
+    let job = format!("{}{}", growth::ANY_JOB, arguments.coordinators.repeated());
+    growth::check_workers(&spec, arguments.workers.max, &job)?;
     check_range(&spec, arguments.workers)?;
     let warning = arguments.spec.ranking_warning(&[]);
     warning.iter().for_each(emit);

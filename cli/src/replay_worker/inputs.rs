@@ -330,7 +330,9 @@ impl Stager<'_> {
                 let path = match (&self.flags.init, &spec.model.init, &spec.fork) {
                     (Some(path), _, _) => existing_file(path)?,
                     (None, Some(WeightsSource::File(path)), _) if path.is_file() => path.clone(),
-                    (None, _, Some(fork)) => self.parent_state(&fork.job, fork.step).await?,
+                    (None, _, Some(fork)) => {
+                        self.parent_state(&fork.job, fork.parent_step()).await?
+                    }
                     (None, _, None) => bail!("the model.init file is not on this machine"),
                 };
                 spec.model.init = Some(WeightsSource::File(path));

@@ -22,6 +22,8 @@ fn more_workers_than_shards_start_nothing() {
         "{}",
         output.stderr
     );
+    let fork = "`convoy fork JOB --workers 3 --set elastic.max_workers=3";
+    assert!(output.stderr.contains(fork), "{}", output.stderr);
     assert_eq!(dir.file_names(), INITIAL_FILES);
 }
 

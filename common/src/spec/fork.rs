@@ -5,13 +5,15 @@ use garde::Validate;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::JobSpec;
+use super::{BatchChange, JobSpec};
 use crate::diagnostic::{Code, Diagnostic};
 
 /// Upper bound for step and sample counts, far above any real job.
-const MAX_COUNT: u64 = 1_000_000_000_000;
+pub(super) const MAX_COUNT: u64 = 1_000_000_000_000;
 /// The limit on `earlier_code`. A longer chain of forks drops its oldest entries.
 pub const MAX_EARLIER_CODE: usize = 100;
+/// The limit on `batch_changes`, which keeps a spec small.
+const MAX_BATCH_CHANGES: usize = 100;
 
 /// The point in the parent job at which a fork starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
@@ -20,16 +22,16 @@ pub struct ForkSpec {
     /// The parent job's id.
     #[garde(length(min = 1, max = 96))]
     pub job: String,
-    /// The parent's completed steps at the fork point.
-    #[garde(range(min = 1, max = MAX_COUNT))]
+    /// The completed steps at the fork point, counted in the fork's batches.
+    #[garde(range(min = 0, max = MAX_COUNT))]
     pub step: u64,
     /// Number of epochs before `step` that passed the parent's audit.
     #[garde(range(min = 0, max = 1_000_000))]
     pub proven_epochs: u32,
-    /// The parent's number of training samples, which the fork must match.
+    /// The number of training samples that the fork must have.
     #[garde(range(min = 1, max = MAX_COUNT))]
     pub samples: u64,
-    /// The parent's steps per epoch, which the fork must match.
+    /// The steps per epoch that the fork must have.
     #[garde(range(min = 1, max = MAX_COUNT))]
     pub steps_per_epoch: u64,
     /// For a script, the code that trained the steps up to `step`, oldest first. Default: the
@@ -37,6 +39,10 @@ pub struct ForkSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[garde(length(max = MAX_EARLIER_CODE), dive)]
     pub earlier_code: Vec<EarlierCode>,
+    /// Where this fork and its ancestors have changed the batches, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[garde(length(max = MAX_BATCH_CHANGES), dive)]
+    pub batch_changes: Vec<BatchChange>,
 }
 
 /// The code of a job from which a fork descends.
@@ -95,8 +101,8 @@ impl ForkSpec {
 }
 
 impl JobSpec {
-    /// Checks that a fork's epochs have the same size as its parent's, and that it trains at least
-    /// up to the fork point. Always passes for other jobs.
+    /// Checks that a fork's epochs have the size that its parent's imply, and that it trains at
+    /// least up to the fork point. Always passes for other jobs.
     ///
     /// # Errors
     /// The mismatch, with a hint.
@@ -106,11 +112,11 @@ impl JobSpec {
         };
         if (samples, steps_per_epoch) != (fork.samples, fork.steps_per_epoch) {
             let reason = format!(
-                "an epoch has {samples} samples in {steps_per_epoch} steps, but the original job \
-                 had {} samples in {} steps",
+                "an epoch has {samples} samples in {steps_per_epoch} steps, but the fork point \
+                 is for {} samples in {} steps",
                 fork.samples, fork.steps_per_epoch
             );
-            let hint = "to change the data or batch size, start a new job with model.init";
+            let hint = "to change the number of samples, start a new job with model.init";
             return Err(fork.mismatch(reason).hint(hint));
         }
         let step = fork.step;

@@ -5,6 +5,7 @@ use convoy_stores::mock::MockBucket;
 use harness::TestBench;
 
 use super::{SHARD_SAMPLES, write_job};
+use crate::growth::output;
 use crate::inputs::write_image;
 
 const FOUR_SHARDS: &str = "--set training.data_shards=4";
@@ -23,23 +24,26 @@ fn train_parent(flags: &str) -> (TestBench, MockBucket) {
 }
 
 #[test]
-fn fork_changes_the_data_shards_only_between_passes() {
+fn other_data_shards_within_a_pass_are_announced_and_not_proven() {
     let (bench, _bucket) = train_parent("");
-    for change in [FOUR_SHARDS, "--set elastic.max_workers=4"] {
-        let fork = format!("fork shards-1 --step 7 {change}");
-        bench.expect(&fork, 2, "would repeat samples");
-    }
-    let fork = format!("fork shards-1 --step 25 {FOUR_SHARDS}");
+    let phrases = [
+        "to take each sample once, fork with --step",
+        "each of 600 samples in 1 epoch; but epoch 1 is not proven",
+        "up to 168 samples repeated and up to 168 samples left out",
+    ];
+    let fork = "fork shards-1 --step 7 --set elastic.max_workers=4";
+    output(&bench, fork, 0, &phrases);
+    let fork = format!("fork shards-1 --step 25 {FOUR_SHARDS} --set training.global_batch=48");
     bench.expect(&fork, 0, "each of 600 samples in each of 2 epochs");
 }
 
 #[test]
-#[ignore = "trains a streamed job"]
+#[ignore = "trains a streamed job twice"]
 fn long_end_of_an_epoch_is_within_a_pass_if_the_job_trains_by_steps() {
     let by_steps = "--set training.steps=30 --set training.evaluate_every_steps=7";
     let (bench, _bucket) = train_parent(by_steps);
     let fork = format!("fork shards-1 --step 7 {FOUR_SHARDS}");
-    bench.expect(&fork, 2, "would repeat samples");
+    bench.expect(&fork, 0, "up to 168 samples repeated");
 }
 
 #[test]

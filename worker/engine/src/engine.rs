@@ -26,7 +26,7 @@ use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::{ReduceTag, Reducer};
 use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
 use convoy_step::slice_copy::SliceCopy;
-use convoy_step::state::StateCounts;
+use convoy_step::state::{Accounting, StateCounts};
 use convoy_step::times::StepTimes;
 
 use crate::numerics::NumericsClass;
@@ -251,6 +251,9 @@ pub trait Engine {
     /// Takes the state from the tensors of a checkpoint. After [`EngineError::Restore`], nothing
     /// has changed.
     fn restore(&mut self, tensors: Vec<TensorView<'_>>) -> Result<(), EngineError>;
+
+    /// Replaces the sums of the current epoch, for a fork with other batches than its parent.
+    fn set_accounting(&mut self, accounting: Accounting);
 }
 
 fn only_for_scripts() -> EngineError {

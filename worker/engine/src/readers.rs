@@ -91,8 +91,10 @@ impl Readers {
         let validation = self.splits.validation.as_ref();
         let validation_samples = validation.map_or(0, |split| split.len() as u64);
         let mut plan = JobPlan::new(spec, &self.fingerprint, validation_samples)?;
-        if let Some(fork) = &spec.fork {
-            let (train, step) = (&*self.splits.train, StepIndex(fork.step));
+        let fork_step = spec.fork.as_ref().map(|fork| StepIndex(fork.step));
+        // The sum of draws does not depend on the order.
+        if let Some(step) = fork_step.filter(|step| !plan.samples.counts_draws_at(*step)) {
+            let train = &*self.splits.train;
             plan.streamed_fork_sum = hash_sum_before(train, &plan.samples, self.seed, step);
         }
         Ok(plan)

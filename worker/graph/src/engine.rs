@@ -22,7 +22,7 @@ use convoy_replay::losses::ShardOutputs;
 use convoy_step::reduce::{ReduceTag, Reducer};
 use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
 use convoy_step::slice_copy::SliceCopy;
-use convoy_step::state::StateCounts;
+use convoy_step::state::{Accounting, StateCounts};
 use convoy_step::times::StepTimes;
 use convoy_training::{BatchSource, StateBackup, Trainer, TrainingError};
 
@@ -252,6 +252,10 @@ impl Engine for GraphEngine {
         self.trainer
             .restore_from(tensors.into_iter())
             .map_err(engine_error)
+    }
+
+    fn set_accounting(&mut self, accounting: Accounting) {
+        self.trainer.set_accounting(accounting);
     }
 }
 

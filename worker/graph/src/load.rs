@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use convoy_checkpoint::{NETWORK_KEY, describe};
 use convoy_common::diagnostic::Code;
-use convoy_common::ids::StepIndex;
+use convoy_common::ids::{EpochIndex, StepIndex};
 use convoy_common::metrics;
 use convoy_common::schedule::Schedule;
 use convoy_common::spec::{Balance, JobSpec, NetworkSource, Precision, Reproducibility};
@@ -188,6 +188,10 @@ pub fn build_trainer(
     let mut trainer = Trainer::new(trainer_spec).map_err(engine_error)?;
     if let Some(epochs) = spec.model.freeze_epochs {
         trainer.unfreeze_at(StepIndex(u64::from(epochs) * timeline.steps_per_epoch));
+    }
+    if let Some(fork) = &spec.fork {
+        let unfrozen = EpochIndex(spec.model.freeze_epochs.unwrap_or(0));
+        trainer.set_extra_steps(fork.extra_steps_since(unfrozen));
     }
     if let Some(epsilon) = spec.training.adversarial_epsilon {
         let (mean, std) = convoy_data::mean_and_std(splits.train.shape(), &data.mean, &data.std);

@@ -222,6 +222,10 @@ impl Engine for ScriptEngine {
         self.evaluate_split(tag, split, group)
     }
 
+    fn set_accounting(&mut self, accounting: Accounting) {
+        self.state.accounting = accounting;
+    }
+
     fn finish_epoch(
         &mut self,
         step: StepIndex,

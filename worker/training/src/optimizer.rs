@@ -34,6 +34,8 @@ pub(crate) struct Optimizer {
     head: Vec<Segment>,
     /// Before this step only the last layer is updated.
     frozen_until: StepIndex,
+    /// How many more steps were trained since `frozen_until` than the step numbers say.
+    pub(crate) extra_steps: i64,
     algorithm: Algorithm,
 }
 
@@ -119,6 +121,7 @@ impl Optimizer {
             head: head.cloned().collect(),
             segments,
             frozen_until: StepIndex(0),
+            extra_steps: 0,
             algorithm,
         })
     }
@@ -164,7 +167,11 @@ impl Optimizer {
                     // counts from there.
                     let earlier_updates = match group.settings.is_head {
                         true => time.updates,
-                        false => time.updates.min(time.step - self.frozen_until.0),
+                        false => {
+                            let steps = time.step - self.frozen_until.0;
+                            time.updates
+                                .min(steps.saturating_add_signed(self.extra_steps))
+                        }
                     };
                     group.update.adamw(AdamWStep {
                         learning_rate: learning_rate * group.settings.rate_factor,

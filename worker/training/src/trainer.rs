@@ -210,6 +210,12 @@ impl Trainer {
         self.optimizer.freeze_until(step);
     }
 
+    /// For a fork with other batches: how many more steps have trained the whole network than the
+    /// step numbers say.
+    pub fn set_extra_steps(&mut self, steps: i64) {
+        self.optimizer.extra_steps = steps;
+    }
+
     /// A step that trains every parameter that the job ever trains.
     pub(crate) fn representative_step(&self) -> StepIndex {
         if self.frozen_until == NEVER {
@@ -331,6 +337,10 @@ impl Trainer {
         if let Some(best) = &mut self.best {
             best.record(score);
         }
+    }
+
+    pub fn set_accounting(&mut self, accounting: Accounting) {
+        self.accounting = accounting;
     }
 
     /// Resets the accounting for the next epoch, and returns that of the finished one.

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use convoy_cli::Interrupt;
 use convoy_cli::arguments::{DEFAULT_WORK_DIR, RendezvousFlags, job_id};
+use convoy_cli::growth::local_job;
 use convoy_common::config::SpotCloud;
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
@@ -110,5 +111,11 @@ impl RunOptions {
     /// The job of `--resume=JOB`.
     pub(super) fn requested_job(&self) -> Option<&JobId> {
         self.resume.as_ref()?.as_ref()
+    }
+
+    /// `job`, followed by the flags that a fork of it needs to run as this command does.
+    pub(super) fn with_fork_flags(&self, job: &str) -> String {
+        let gpus = if self.gpus { " --gpus" } else { "" };
+        format!("{}{gpus}", local_job(job, &self.work_dir))
     }
 }

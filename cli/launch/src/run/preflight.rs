@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf, absolute};
 use anyhow::Context;
 use convoy_access::Access;
 use convoy_cli::failure::UsageError;
+use convoy_cli::growth;
 use convoy_cli::packages::resolve_for_agent;
 use convoy_cli::spec_file::{self, PinnedNetwork, Workload};
 use convoy_cli::starting_weights;
@@ -113,7 +114,10 @@ pub(super) fn inspect(
     // `original_spec` keeps its relative paths and is submitted. `spec` gets absolute paths, for
     // the checks here.
     let (mut original_spec, spec_dir) = (spec_file.spec, spec_file.folder);
-    workers.map_or(Ok(()), |workers| original_spec.check_workers(workers))?;
+    if let Some(workers) = workers {
+        let job = job_to_fork(options, &original_spec, spec_file.stored.as_ref());
+        growth::check_workers(&original_spec, workers, &job)?;
+    }
     check_local_slots(options, &original_spec)?;
     let mut spec = original_spec.clone();
     spec.resolve_paths(&spec_dir);
@@ -168,6 +172,18 @@ pub(super) fn inspect(
         folder: working_directory()?,
         work_dir,
     })
+}
+
+/// The job that this run could resume, as `convoy fork` needs it.
+fn job_to_fork(options: &RunOptions, spec: &JobSpec, stored: Option<&StoredJob>) -> String {
+    if let Some(stored) = stored {
+        return options.with_fork_flags(&stored.address);
+    }
+    let run = job_number::newest_unfinished(&spec.name, &options.work_dir, options.requested_job());
+    match run {
+        Ok(Some(run)) => options.with_fork_flags(run.job().as_str()),
+        Ok(None) | Err(_) => options.with_fork_flags(growth::ANY_JOB),
+    }
 }
 
 /// Whether the data is left to the nodes to check, rather than opened here. That is so for streamed

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use convoy_cli::display::Screen;
+use convoy_cli::growth::with_fork_hint;
 use convoy_cli::spec_file::{self, PinnedNetwork};
 use convoy_client::{ClientError, JobsClient, upload_network};
 use convoy_common::diagnostic::{Code, Diagnostic};
@@ -98,7 +99,9 @@ pub(super) async fn submit_local(
             "job {job} can't be resumed with {max} workers: it was started with {original_workers}"
         );
         let hint = format!("use --workers {original_workers} or fewer");
-        bail!(Diagnostic::error(Code::WORKER_COUNT, headline).hint(hint));
+        let error = Diagnostic::error(Code::WORKER_COUNT, headline).hint(hint);
+        let job = prepared.options.with_fork_flags(job.as_str());
+        bail!(with_fork_hint(error, &prepared.setup.spec, max, &job));
     }
     // Generations are numbered from 1, so 0 means that none was formed.
     let has_trained = jobs.describe(job).await?.generation > 0;

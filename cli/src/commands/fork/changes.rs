@@ -8,7 +8,7 @@ use convoy_common::spec::{JobSpec, Precision};
 use crate::spec_diff::{differing_keys, flatten_spec};
 
 /// Prefixes of the keys that the training state or the sample order depends on.
-const IMMUTABLE_KEYS: [&str; 22] = [
+const IMMUTABLE_KEYS: [&str; 21] = [
     // A fork may keep its parent's lock file, on which these would have no effect.
     "packages.file",
     "packages.python_version",
@@ -27,7 +27,6 @@ const IMMUTABLE_KEYS: [&str; 22] = [
     "fork.",
     "optimizer.name",
     "training.seed",
-    "training.global_batch",
     "training.drop_last",
     "training.evaluate_every_steps",
     "training.balance_classes",
@@ -49,16 +48,10 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
     // With early stopping, the best evaluation score is part of the state.
     let is_ranking =
         |key: &str| parent.training.patience.is_some() && key.starts_with("training.best_");
-    // In a script that uses `torch.distributed` ranks, each rank has its own state, so their number
-    // can't change.
-    let is_world_size = |key: &str| {
-        let may_set_shards = ["training.data_shards", "elastic.max_workers"].contains(&key);
-        may_set_shards && parent.has_ranks() && parent.data_shards() != fork.data_shards()
-    };
     let mut changed = differing_keys(&[&before, &after]).into_iter();
     let immutable_key = changed.find(|key| {
         let is_listed = has_prefix(&IMMUTABLE_KEYS, key) && !has_prefix(&MUTABLE_KEYS, key);
-        is_listed || is_ranking(key) || is_world_size(key)
+        is_listed || is_ranking(key)
     });
     // Find a setting that adds tensors to the state and is enabled in only one of the two specs.
     let mut pairs = optional_state(parent).into_iter().zip(optional_state(fork));
@@ -87,44 +80,15 @@ pub(super) fn check(parent: &JobSpec, fork: &JobSpec) -> anyhow::Result<()> {
     .into())
 }
 
-/// Rejects other data shards within a pass over streamed data, since each data shard reads its own
-/// share of the pass. `step` is the fork point, and `checkpoints` are the steps of all of the
-/// parent's checkpoints.
-pub(super) fn check_streamed_order(
-    parent: &JobSpec,
-    fork: &JobSpec,
-    step: u64,
-    steps_per_pass: u64,
-    checkpoints: impl Iterator<Item = u64>,
-) -> Result<(), UsageError> {
-    let (old_shards, new_shards) = (parent.data_shards(), fork.data_shards());
-    let ends_pass = |step: &u64| step.is_multiple_of(steps_per_pass);
-    if parent.streaming().is_none() || old_shards == new_shards || ends_pass(&step) {
-        return Ok(());
-    }
-    let error = UsageError::new(format!(
-        "a fork with {new_shards} data shards instead of {old_shards} would repeat samples, \
-         because step {step} is within a pass over streamed data, whose order depends on them"
-    ));
-    let error = match checkpoints.filter(ends_pass).max() {
-        Some(step) => error.hint(format!("add --step {step}, which is the end of a pass")),
-        None => error.hint(format!(
-            "fork a checkpoint whose step is a multiple of {steps_per_pass}, once there is one"
-        )),
-    };
-    Err(error.hint(format!(
-        "or keep training.data_shards = {old_shards}, and at most as many workers"
-    )))
-}
-
 /// Checks that a fork can continue a parent that has finished after `step` steps. With early
 /// stopping, the fork needs further steps and, if the parent stopped early, more patience. The
-/// error's headline lacks its subject, the checkpoint.
+/// error's headline lacks its subject, the checkpoint. `has_steps_left` is about the fork.
 pub(super) fn check_finished_parent(
     parent: &JobSpec,
     fork: &JobSpec,
     step: u64,
     audit: &Audit,
+    has_steps_left: bool,
 ) -> Result<(), UsageError> {
     let has_patience = parent.training.patience.is_some();
     if !step.is_multiple_of(audit.steps_per_epoch) && (has_patience || parent.has_ranks()) {
@@ -144,7 +108,6 @@ pub(super) fn check_finished_parent(
     }
     // `audit` is the parent's, so `total_steps` is the length that the parent had planned.
     let ended_early = step < audit.total_steps;
-    let has_steps_left = step < fork.training.total_steps(audit.steps_per_epoch);
     if has_steps_left && (!ended_early || fork.training.patience > parent.training.patience) {
         return Ok(());
     }
@@ -242,6 +205,7 @@ mod tests {
     fn only_keys_that_the_state_does_not_depend_on_may_change() {
         for setting in [
             "training.epochs=9",
+            "training.global_batch=512",
             "optimizer.learning_rate=0.5",
             "data.augment.crop_padding=1",
         ] {

@@ -121,7 +121,7 @@ class LossReplica(Replica):
         return self.state.tensors(engine)
 
     def load_state(self, tensors: Tensors, is_fork: bool) -> str:
-        return self.state.load(tensors, is_fork)
+        return self.state.load(tensors, is_fork, self.script.batch_changes.own if is_fork else None)
 
     def extra_state_names(self) -> list[str]:
         _weights, rest = self.state.describe("")

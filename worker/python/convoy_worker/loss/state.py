@@ -7,6 +7,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+from convoy_worker.script.batch_changes import BatchChange
 from convoy_worker.state.encoding import JSON_NAME, Decoder, Encoder
 from convoy_worker.state.flags import Flags
 from convoy_worker.state.format import (
@@ -86,9 +87,9 @@ class State:
         return {**weights, **Encoder(rest).tensors}
 
     @torch.no_grad()
-    def load(self, tensors: Tensors, is_fork: bool) -> str:
+    def load(self, tensors: Tensors, is_fork: bool, change: BatchChange | None = None) -> str:
         """Loads the state, and returns Rust's part of it. If this raises `StateMismatch`, nothing
-        has changed.
+        has changed. `change` is that of a fork with other batches than its parent.
         """
         check_version(tensors, VERSION)
         weights, own = self.describe("")
@@ -104,7 +105,11 @@ class State:
             buffer.copy_(stored["buffers"][name])
         self.steps, self.epochs = stored["steps"], stored["epochs"]
         self.flags.load_changes(stored["changed_flags"])
-        if is_fork and stored["recipe"] != self.recipe:
+        has_own_schedule = is_fork and stored["recipe"] != self.recipe
+        if change and self.steps != change.new_step:
+            self.steps = change.new_step
+            has_own_schedule = has_own_schedule or not self.optimization.monitors()
+        if has_own_schedule:
             self.optimization.load_with_own_schedule(
                 stored, self.steps, self.epochs, self.steps_per_epoch
             )

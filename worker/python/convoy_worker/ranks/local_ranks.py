@@ -108,10 +108,10 @@ class LocalRanks:
         # start if its recipe differs from this one. A scheduler that follows a metric can't be
         # replayed, so in that case `settings` are left out, and only a change to the initial state
         # counts.
-        is_repeatable = not any(map(follows_metric, state.schedulers.values()))
+        self.can_replay = not any(map(follows_metric, state.schedulers.values()))
         recipe = Recipe(
             optimizers=digest([captured.shared[JSON_NAME]]),
-            settings=digest([Encoder(settings if is_repeatable else None).tensors[JSON_NAME]]),
+            settings=digest([Encoder(settings if self.can_replay else None).tensors[JSON_NAME]]),
         )
         trained = {id(weight) for weight in state.optimized_parameters() if weight.requires_grad}
         frozen = {

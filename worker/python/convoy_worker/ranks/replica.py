@@ -33,7 +33,7 @@ from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.heap import Heap
 from convoy_worker.ranks import optimizer_hooks
 from convoy_worker.ranks.evaluation import run_alone
-from convoy_worker.ranks.fork import load_with_own_schedules
+from convoy_worker.ranks.fork import Parent, load_with_own_schedules
 from convoy_worker.ranks.libraries import accelerate, installation
 from convoy_worker.ranks.local_ranks import LocalRank, LocalRanks
 from convoy_worker.ranks.readout import Readout
@@ -137,27 +137,30 @@ class RankReplica(TrainerLoopReplica):
         of the optimizer and scheduler settings) differs from the parent's, its own settings apply.
         """
         snapshot = self.ranks.snapshot
-        update, description = snapshot.read(tensors)
-        if is_fork and description["recipe"] != list(snapshot.recipe):
-            parent_recipe = Recipe(*description["recipe"])
-            update = update._replace(shared=self.shared_state_of_fork(update, parent_recipe))
+        update, description = snapshot.read(tensors, is_fork)
+        if is_fork:
+            parent = Parent(self.script, Recipe(*description["recipe"]), len(description["large"]))
+            parent.warn_of_other_ranks()
+            if parent.recipe != snapshot.recipe or (parent.is_resized and self.ranks.can_replay):
+                update = update._replace(shared=self.shared_state_of_fork(update, parent))
         snapshot.replace(update, description["metrics"])
         if not description["keeps_gradients"]:
             snapshot.drop_gradients()
         return description["engine"]
 
-    def shared_state_of_fork(self, parent: Update, parent_recipe: Recipe) -> Tensors:
+    def shared_state_of_fork(self, update: Update, parent: Parent) -> Tensors:
         """Combines the parent job's optimizer moments with this job's settings and schedules."""
         snapshot = self.ranks.snapshot
         # Load the parent's state, but keep the optimizers and schedulers of this job's `setup()`.
-        snapshot.replace(parent._replace(shared=snapshot.shared), {})
+        snapshot.replace(update._replace(shared=snapshot.shared), {})
         state = self.ranks.get_as_rank_zero(0).state
-        stored = state.decode_shared(parent.shared).value
+        stored = state.decode_shared(update.shared).value
         if self.shorthand:
             self.shorthand.load_with_own_schedule(state, stored["optimizer"])
         else:
-            has_same_optimizers = parent_recipe.optimizers == snapshot.recipe.optimizers
-            load_with_own_schedules(state, stored, has_same_optimizers, self.warning_log.warn)
+            has_same_optimizers = parent.recipe.optimizers == snapshot.recipe.optimizers
+            warn = self.warning_log.warn
+            load_with_own_schedules(state, stored, has_same_optimizers, warn, parent)
         return state.capture().shared
 
     def extra_state_names(self) -> list[str]:

@@ -51,8 +51,9 @@ class Shorthand:
             "scaler": torch.amp.GradScaler(
                 replica.device.type, enabled=replica.training["precision"] == "f16"
             ),
-            # How many steps and epochs the schedulers have been advanced through.
-            "steps": 0,
+            # How many steps and epochs the schedulers have been advanced through. The steps
+            # include the `extra_steps` of a fork with other batches, so a parent's count fits.
+            "steps": replica.script.batch_changes.extra_steps,
             "epochs": 0,
         }
 
@@ -63,7 +64,7 @@ class Shorthand:
         optimization = self.optimizations[state.rank]
         optimization.load_with_own_schedule(
             {"optimizer": optimizer_state},
-            state.root["steps"],
+            state.root["steps"] - self.replica.script.batch_changes.extra_steps,
             state.root["epochs"],
             self.replica.steps_per_epoch,
         )
@@ -79,7 +80,7 @@ class Shorthand:
         scaler = state["scaler"]
         # Let the schedulers catch up. They may be behind because epochs end outside a step, and
         # because a non-finite step is undone.
-        advance_schedulers(optimization, state, progress.step, progress)
+        self.advance_schedulers(optimization, state, progress.step, progress)
         broadcast_buffers(uncompiled(state["model"]), ignored=())
         with replica.autocast():
             returned, values = split_result(
@@ -105,7 +106,7 @@ class Shorthand:
         optimization.prepare_gradients()
         scaler.step(optimization.optimizer)
         scaler.update()
-        advance_schedulers(optimization, state, progress.step + 1, progress)
+        self.advance_schedulers(optimization, state, progress.step + 1, progress)
         with torch.no_grad():
             replica.script.call("after_step", state["model"], progress)
         # Clear the gradients. If the scaler skipped the update, they would otherwise be saved as
@@ -114,14 +115,14 @@ class Shorthand:
             parameter.grad = None
         return StepResult(loss.detach(), results, logged)
 
-
-def advance_schedulers(
-    optimization: Optimization, state: dict[str, Any], steps: int, progress: RankProgress
-) -> None:
-    """Advances through `steps` steps and all finished epochs, and updates the counts in `state`."""
-    while state["steps"] < steps:
-        state["steps"] += 1
-        optimization.advance("step", state["steps"], {})
-    while state["epochs"] < progress.epoch:
-        state["epochs"] += 1
-        optimization.advance("epoch", state["epochs"], progress.metrics)
+    def advance_schedulers(
+        self, optimization: Optimization, state: dict[str, Any], steps: int, progress: RankProgress
+    ) -> None:
+        """Advances through `steps` steps and all finished epochs, and counts them in `state`."""
+        extra_steps = self.replica.script.batch_changes.extra_steps
+        while state["steps"] - extra_steps < steps:
+            state["steps"] += 1
+            optimization.advance("step", state["steps"] - extra_steps, {})
+        while state["epochs"] < progress.epoch:
+            state["epochs"] += 1
+            optimization.advance("epoch", state["epochs"], progress.metrics)

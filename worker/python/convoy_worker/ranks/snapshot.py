@@ -171,11 +171,13 @@ class Snapshot:
         tensors.update((LARGE_PREFIX + key, tensor) for key, tensor in self.large.items())
         return dict(sorted(tensors.items()))
 
-    def read(self, tensors: Tensors) -> tuple[Update, dict[str, Any]]:
-        """The inverse of `tensors`. Raises `StateMismatch` if they don't fit this job."""
+    def read(self, tensors: Tensors, is_fork: bool = False) -> tuple[Update, dict[str, Any]]:
+        """The inverse of `tensors`. Raises `StateMismatch` if they don't fit this job. A fork may
+        have another number of ranks.
+        """
         check_version(tensors, RANKS_VERSION)
         description = Decoder(tensors, self.device, {}).value
-        if len(description["large"]) != len(self.private):
+        if len(description["large"]) != len(self.private) and not is_fork:
             raise StateMismatch(
                 "the checkpoint was saved with a different number of ranks",
                 hint=f"set training.data_shards = {len(description['large'])}",
@@ -195,11 +197,12 @@ class Snapshot:
         check_shapes(own, stored, "setup()")
         check_order(self.order, description["order"])
         # Copy the tensors, so that the buffer in which they were received can be freed.
-        parts = {
-            rank: PrivatePart(tensors[f"{RANK_PREFIX}{rank}"].clone(), large)
-            for rank, large in enumerate(description["large"])
-            if large is not None
-        }
+        parts = {}
+        for rank in range(len(self.private)):
+            # A fork's new ranks copy the last one, since some state may exist only on rank 0.
+            source = min(rank, len(description["large"]) - 1)
+            if (keys := description["large"][source]) is not None:
+                parts[rank] = PrivatePart(tensors[f"{RANK_PREFIX}{source}"].clone(), keys)
         large = {key: tensor.clone() for key, tensor in with_prefix(tensors, LARGE_PREFIX).items()}
         weights = {name: tensors[name] for name in weight_names}
         shared = with_prefix(tensors, SHARED_PREFIX)

@@ -22,6 +22,7 @@ from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import Job, code_folder, is_code_in
 from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import WarningLog
+from convoy_worker.script.batch_changes import BatchChanges
 from convoy_worker.script.command_line import CommandLine, with_hydra_folder
 from convoy_worker.script.contract import (
     CONTRACT,
@@ -89,6 +90,7 @@ class Script(Hooks):
         self.warn = warning_log.warn
         # The total number of steps in the job, which is set once the datasets are open.
         self.steps = 0
+        self.batch_changes = BatchChanges(spec)
         # Set with `steps`: the steps of one pass over the training data, and the samples of each
         # data shard in the last of them.
         self.steps_per_pass = 0

@@ -81,6 +81,15 @@ impl LoadedJob {
         }
     }
 
+    /// The completed steps that were not skipped. A fork with other batches has really applied
+    /// another number of updates.
+    pub(super) fn numbered_updates(&self) -> u64 {
+        let fork = self.spec.fork.as_ref();
+        let extra_steps = fork.map_or(0, |fork| fork.extra_steps_since(EpochIndex(0)));
+        let updates = self.engine.state_counts().updates;
+        updates.saturating_add_signed(-extra_steps)
+    }
+
     /// The sample count and hash sum that `epoch` must reach if no sample is lost or repeated.
     pub(super) fn planned_sums(&self, epoch: EpochIndex) -> Accounting {
         let plan = &self.job.plan.samples;

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use convoy_checkpoint::{Manifest, OwnedTensor, Spool, StoredCheckpoint, TensorView, WeightsFile};
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Phase, StepIndex};
-use convoy_common::spec::{ForkSpec, JobSpec, WeightsSource};
+use convoy_common::ledger::EpochSums;
+use convoy_common::spec::{BatchChange, ForkSpec, JobSpec, WeightsSource};
 use convoy_engine::{Engine, EngineError, JobPlan, diagnose};
 use convoy_step::state::Accounting;
 
@@ -62,6 +63,9 @@ fn continue_parent(
         let error = invalid("the script has stopped the training at this step");
         return Err(error.hint("fork an earlier checkpoint with --step"));
     }
+    if let Some(change) = fork.own_change() {
+        convert_accounting(spec, change, plan, engine);
+    }
     let (counts, timeline) = (engine.state_counts(), plan.timeline);
     let (samples, best) = (counts.accounting.samples, counts.best);
     if timeline.phase_after_restore(StepIndex(fork.step), samples, best) == Phase::Finish {
@@ -78,6 +82,30 @@ fn continue_parent(
         return Err(invalid(headline).hint("fork an earlier checkpoint with --step"));
     }
     check_order(spec, plan, StepIndex(fork.step), counts.accounting)
+}
+
+/// Gives the engine the sums that the fork's own batches have at the fork point.
+fn convert_accounting(
+    spec: &JobSpec,
+    change: &BatchChange,
+    plan: &JobPlan,
+    engine: &mut dyn Engine,
+) {
+    if engine.state_counts().accounting.samples == 0 {
+        // The parent has evaluated its epoch.
+        return;
+    }
+    let step = StepIndex(change.new_step);
+    let has_ended_epoch = change.old_step.is_multiple_of(change.old_steps_per_epoch);
+    if !has_ended_epoch && step.0.is_multiple_of(plan.timeline.steps_per_epoch) {
+        // The fork begins the epoch again.
+        engine.set_accounting(Accounting::default());
+    } else if has_ended_epoch || plan.samples.counts_draws_at(step) {
+        let EpochSums {
+            samples, hash_sum, ..
+        } = plan.samples.sums_until(step, spec.training.seed);
+        engine.set_accounting(Accounting { samples, hash_sum });
+    }
 }
 
 /// Checks that the samples that the parent has `trained` on in an unfinished epoch are those that
@@ -111,9 +139,9 @@ fn restore_file(path: &Path, fork: &ForkSpec, engine: &mut dyn Engine) -> anyhow
     let file = WeightsFile::open(path)?;
     anyhow::ensure!(
         file.metadata("job") == Some(&fork.job)
-            && file.metadata("step") == Some(&fork.step.to_string()),
+            && file.metadata("step") == Some(&fork.parent_step().to_string()),
         "model.init does not contain the parent job's state after step {}",
-        fork.step
+        fork.parent_step()
     );
     Ok(engine.restore(StateFile::read(file)?.tensors().collect())?)
 }

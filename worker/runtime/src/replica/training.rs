@@ -383,7 +383,7 @@ impl Training {
         CompletedWork {
             position,
             samples: self.loaded.job.plan.samples.samples_before(position.step),
-            updates: self.loaded.engine.state_counts().updates,
+            updates: self.loaded.numbered_updates(),
         }
     }
 }

@@ -125,7 +125,10 @@ class Loop:
         # A fork may continue a job that has stopped.
         self.control.should_training_stop = False
         epoch = step // self.steps_per_pass
-        is_within_epoch = trainer.state.global_step % self.steps_per_pass != 0
+        is_within_epoch = (trainer.state.epoch or 0) % 1 != 0
+        if self.script.batch_changes.all:
+            # The state may count the steps of a parent job with other batches.
+            trainer._globalstep_last_logged += step - trainer.state.global_step
         if self.record.started_epoch == epoch - 1 and is_within_epoch:
             self.end_skipped_epoch(epoch * self.steps_per_pass)
         # Convoy may have skipped a step.

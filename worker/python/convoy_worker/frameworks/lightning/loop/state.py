@@ -56,6 +56,8 @@ class LoopState:
         self.trainer = trainer
         # The metrics of the latest step, or None if it did not validate.
         self.metrics: dict[str, float] | None = None
+        # How many of a fork's changes of the batches the counters already follow.
+        self.batch_changes = 0
 
     def progress_trackers(self) -> list[Any]:
         epoch_loop = self.trainer.fit_loop.epoch_loop
@@ -95,9 +97,11 @@ class LoopState:
             "metrics": [as_numbers(metrics) for metrics in self.metric_dicts()],
             "results": {key: self.describe_result(result) for key, result in results.items()},
             "precision": self.trainer.precision_plugin.state_dict(),
+            "batch_changes": self.batch_changes,
         }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
+        self.batch_changes = state["batch_changes"]
         for tracker, saved in zip(self.progress_trackers(), state["progress"], strict=True):
             tracker.load_state_dict(saved)
         for (owner, name), value in zip(self.plain_attributes(), state["attributes"], strict=True):

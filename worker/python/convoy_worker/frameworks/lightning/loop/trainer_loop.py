@@ -79,6 +79,7 @@ class TrainerLoop:
         self.finish_resuming()
         self.strategy.gradients = Gradients(trainer)
         self.optimizers = list(trainer.optimizers)
+        self.first_counts = [getattr(owner, name) for owner, name in self.step_counters()]
         # A signal could arrive at any time, and Convoy handles it itself.
         self.epoch_loop._broadcast_sigterm_tensor = lambda: None
         if Rank.world.size > 1:
@@ -106,8 +107,26 @@ class TrainerLoop:
         value = self.trainer.callback_metrics.get(name)
         return None if value is None else mean_of_ranks(value)
 
+    def step_counters(self) -> list[tuple[Any, str]]:
+        """The attributes from which the Trainer derives `global_step` and the step of its logs."""
+        totals = [
+            self.epoch_loop.automatic_optimization.optim_progress.optimizer.step.total,
+            self.epoch_loop.manual_optimization.optim_step_progress.total,
+        ]
+        counters = [(total, stage) for total in totals for stage in ("ready", "completed")]
+        return [*counters, (self.epoch_loop, "_batches_that_stepped")]
+
+    def follow_batch_changes(self, state: LoopState) -> None:
+        """Converts the counters of a parent job with other batches."""
+        for change in self.script.batch_changes.all[state.batch_changes :]:
+            for (owner, name), first in zip(self.step_counters(), self.first_counts, strict=True):
+                setattr(owner, name, first + change.convert(getattr(owner, name) - first))
+            self.fit_loop.max_batches = self.batches_per_pass
+            state.batch_changes += 1
+
     def step(self, state: LoopState, batches: list[Any], progress: Progress) -> dict[str, Any]:
         """Returns the loss and the logged values."""
+        self.follow_batch_changes(state)
         if self.fit_loop._can_stop_early:
             # If that is set, this is a check or a fork of a job that has stopped early.
             self.trainer.should_stop = False
