@@ -113,6 +113,7 @@ def test_fork_replays_the_schedule_of_an_inner_optimizer_from_its_start():
     state = types.SimpleNamespace(
         optimizers={"sgd": fork},
         schedulers={"decay": decay},
+        tracker=None,
         load_optimizers=lambda states: load_optimizer(fork, states["sgd"]),
     )
     load_with_own_schedules(state, stored, has_same_optimizers=True, warn=None)
