@@ -157,3 +157,15 @@ def test_workers_create_no_repository_and_need_no_deepspeed(project):
 def test_search_is_refused_by_name(project):
     job = job_of(project, script(before_train="trainer.hyperparameter_search()"))
     assert_contains(job.start_worker()[1], "calls hyperparameter_search()", "convoy sweep")
+
+
+def test_epoch_whose_step_was_the_jobs_last_and_was_skipped_ends_in_the_rest(project):
+    code = """
+class Note(transformers.TrainerCallback):
+    def on_epoch_end(self, args, state, control, **_):
+        Path(f"ended-{state.global_step}").touch(exist_ok=False)
+
+callbacks.append(Note())"""
+    job_of(project, script(code), "step").train(skipped=[16]).finish()
+    assert [name for name in files_in("rest") if name.startswith("ended")] == ["ended-16"]
+    assert len(logged("rest", "eval_loss")) == 4

@@ -265,3 +265,14 @@ callbacks.append(Notes())"""
     assert_contains(job.finish(), "dated.log.train-1")
     assert Path("rest/epochs.csv").read_text() == "epoch\n0\n1\n2\n3\n"
     assert Path("rest/dated.log.train-1").read_text().endswith("\n0\n1\n2\n3\n")
+
+
+def test_epoch_whose_step_was_the_jobs_last_and_was_skipped_ends_in_the_rest(project):
+    code = """
+def note(trainer, module):
+    with open("epochs", "a") as file:
+        print(trainer.current_epoch, "valid_loss" in trainer.callback_metrics, file=file)
+callbacks.append(pl.callbacks.LambdaCallback(on_validation_end=note, on_train_epoch_end=note))"""
+    Job(project, script(code), "step").train(skipped=[16]).finish()
+    # The first line is from the sanity check.
+    assert Path("rest/epochs").read_text().splitlines()[1:] == ["3 True"] * 2

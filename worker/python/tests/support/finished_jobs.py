@@ -82,9 +82,11 @@ class Job:
         has_ranks = self.spec["python"]["form"] == "step"
         return interface.import_script(json.dumps(self.spec), has_ranks, False, None, 1)
 
-    def train(self, keep_best=1, keep_last=1):
-        """Keeps the latest checkpoints, and those with the lowest validation loss."""
-        succeed_in("worker", lambda: Training(self.import_script(), self.data).run())
+    def train(self, keep_best=1, keep_last=1, skipped=()):
+        """Keeps the latest checkpoints, and those with the lowest validation loss. The "step" form
+        discards the `skipped` steps, which count from 1.
+        """
+        succeed_in("worker", lambda: Training(self.import_script(), self.data, skipped).run())
         result = json.loads(RESULT.read_text())
         scored = [entry for entry in result["evaluations"] if "loss" in entry["metrics"]]
         ranked = sorted(scored, key=lambda entry: entry["metrics"]["loss"])
@@ -108,7 +110,8 @@ class Job:
 
 
 class Training:
-    def __init__(self, replica, folder):
+    def __init__(self, replica, folder, skipped):
+        self.skipped = skipped
         self.replica = replica
         self.folder = folder
         self.wants_to_stop = False
@@ -157,7 +160,10 @@ class Training:
     def train_rank(self, step, batch):
         self.replica.own_ranks([0])
         trained = self.replica.train(step, [(0, batch, self.size)], False, False, None)
-        self.replica.commit()
+        if step + 1 in self.skipped:
+            self.replica.skip()
+        else:
+            self.replica.commit()
         self.wants_to_stop = trained.wants_to_stop
         return trained.losses[0], trained.logged[0], trained.learning_rate
 

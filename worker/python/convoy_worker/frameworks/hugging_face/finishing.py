@@ -11,9 +11,11 @@ from typing import Any
 import torch
 import transformers
 
+from convoy_worker.frameworks.hugging_face.customization import running_callbacks
 from convoy_worker.frameworks.hugging_face.trainer_state import copier_for, state_of
 from convoy_worker.frameworks.job_result import Checkpoint, JobResult, TrainedSteps, warn
 from convoy_worker.patches import finishing as patches
+from convoy_worker.patches import replacing
 from convoy_worker.script.takeover import TrainerCall, is_tracker
 
 # An entry of `TrainerState.log_history`.
@@ -26,7 +28,7 @@ def finish_train(call: TrainerCall, original: Callable[..., Any], result: JobRes
     if not result.has_real_loop:
         # The job started from no checkpoint, so the script has found one that was written later.
         arguments["resume_from_checkpoint"] = None
-    replay = Replay(trainer, result)
+    replay = Replay(trainer, result, arguments.get("ignore_keys_for_eval"))
     evaluates_first = trainer.args.eval_on_start
     try:
         with (
@@ -44,8 +46,9 @@ def finish_train(call: TrainerCall, original: Callable[..., Any], result: JobRes
 
 
 class Replay:
-    def __init__(self, trainer: Any, result: JobResult) -> None:
+    def __init__(self, trainer: Any, result: JobResult, ignored_keys: list[str] | None) -> None:
         self.trainer = trainer
+        self.ignored_keys = ignored_keys
         self.result = result
         self.copier = copier_for(None, trainer) if result.has_real_loop else None
         if self.copier:
@@ -83,15 +86,35 @@ class Replay:
         trainer = self.trainer
         for checkpoint in self.result.checkpoints:
             self.result.load_state(checkpoint, state)
-            self.first_step = trainer.state.global_step - checkpoint.step
+            self.first_step = state["record"].first_step
             if self.first_step == 0:
                 trainer.state.best_model_checkpoint = None
             self.follow_length_of_job()
+            if trainer.state.global_step < self.first_step + checkpoint.step:
+                self.pass_skipped_steps(checkpoint.step)
             self.save()
         # The script may now have found a later checkpoint than the job started from.
         trainer._initial_global_step = self.first_step
         trainer._total_loss_scalar += trainer._tr_loss.item()
         trainer._tr_loss.zero_()
+
+    def pass_skipped_steps(self, steps: int) -> None:
+        """The job has skipped the last of its first `steps`. A later step has made up for that,
+        unless there is none. Then this ends the Trainer's epoch, and evaluates if that is due.
+        """
+        trainer = self.trainer
+        state = trainer.state
+        state.global_step = self.first_step + steps
+        state.epoch = state.global_step / self.steps_per_pass
+        if steps < self.result.steps:
+            return
+        handler = trainer.callback_handler
+        # The trackers get the whole history afterwards.
+        with replacing(handler, callbacks=running_callbacks(trainer)):
+            trainer.control = handler.on_epoch_end(trainer.args, state, trainer.control)
+            is_due = self.control_after(state.global_step).should_evaluate
+            if is_due or trainer.control.should_evaluate:
+                trainer._evaluate(None, self.ignored_keys)
 
     def replay_loss_form(self) -> None:
         trainer = self.trainer

@@ -53,6 +53,8 @@ class Record:
 
     def __init__(self, trainer: Any) -> None:
         self.trainer = trainer
+        # The Trainer's step at the start of the job.
+        self.first_step: int = trainer.state.global_step
         # The metrics of the latest step, if it has evaluated.
         self.metrics: dict[str, float] | None = None
         self.has_evaluated = False
@@ -65,6 +67,7 @@ class Record:
     def state_dict(self) -> dict[str, Any]:
         self.encode_history()
         return {
+            "first_step": self.first_step,
             "metrics": self.metrics,
             "has_evaluated": self.has_evaluated,
             "started_epoch": self.started_epoch,
@@ -72,6 +75,7 @@ class Record:
         }
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
+        self.first_step = state["first_step"]
         self.metrics = state["metrics"]
         self.has_evaluated = state["has_evaluated"]
         self.started_epoch = state["started_epoch"]

@@ -15,11 +15,14 @@ import torch
 
 from convoy_worker.frameworks.copying import TrainerCopier
 from convoy_worker.frameworks.job_result import Checkpoint, JobResult, TrainedSteps, warn
+from convoy_worker.frameworks.lightning.callbacks import runs_in_steps
 from convoy_worker.frameworks.lightning.hooks import lightning_package
+from convoy_worker.frameworks.lightning.loop.loaders import OneBatch
 from convoy_worker.frameworks.lightning.loop.state import trainer_state
 from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
 from convoy_worker.frameworks.lightning.validation import LOSS_NAMES, metric_name
 from convoy_worker.patches import finishing as patches
+from convoy_worker.patches import replacing
 from convoy_worker.script.takeover import TrainerCall
 
 # The hooks in which a script may split its data at random.
@@ -71,6 +74,8 @@ class Replay:
             load = functools.partial(self.result.load_state, state=self.describe_state())
         for checkpoint in self.result.checkpoints:
             load(checkpoint)
+            if checkpoint.step == self.result.steps:
+                self.end_skipped_pass()
             self.offer_checkpoint(checkpoint.step)
         self.result.is_loaded = True
         self.find_loss_name(list(trainer.callback_metrics))
@@ -81,6 +86,24 @@ class Replay:
         self.log_history()
         loop.restarting = False
         loop.on_run_end()
+
+    def end_skipped_pass(self) -> None:
+        """Validates and ends the final pass, if the job has skipped the step that would have."""
+        loop = self.trainer.fit_loop
+        epochs = loop.epoch_progress.current
+        if epochs.processed == epochs.started:
+            return
+        loop.restarting = False
+        loop.epoch_loop.batch_progress.is_last_batch = True
+        loop.epoch_loop.update_lr_schedulers("epoch", update_plateau_schedulers=False)
+        # The checkpoint callbacks get the result afterwards, as for any other step.
+        running = list(filter(runs_in_steps, self.trainer.callbacks))
+        with replacing(self.trainer, val_check_batch=1, callbacks=running):
+            loop.epoch_loop.on_advance_end(OneBatch(None, ends_epoch=False))
+            loop.on_advance_end()
+        if self.trainer.enable_validation:
+            # This makes `offer_checkpoint` report the validation.
+            self.result.evaluations.setdefault(self.result.steps, {})
 
     def check_first_rate(self) -> None:
         """`Tuner.lr_find` has run again in this process, perhaps on another kind of device."""
