@@ -422,3 +422,15 @@ options["callbacks"].append(Skip())
     write(project, code, fsdp="full_shard", auto_find_batch_size=True)
     names = ["auto_find_batch_size", "fsdp", "should_epoch_stop"]
     assert f"python.accept = {json.dumps(names)}" in project.validate()["refusal"]["hints"][0]
+
+
+OUTSIDE_WEIGHT = """
+scale = nn.Parameter(torch.ones(3))
+options["optimizers"] = torch.optim.SGD([*options["model"].parameters(), scale]), None
+"""
+
+
+def test_optimizer_with_a_weight_outside_the_model_gets_a_cure_that_works(project):
+    assert_contains(write(project, OUTSIDE_WEIGHT).error(), "shape [3]", "attribute of the model")
+    write(project, OUTSIDE_WEIGHT + 'options["model"].scale = scale')
+    assert "scale" in weights_of(Group(project).train(1))

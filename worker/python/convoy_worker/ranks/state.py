@@ -181,7 +181,16 @@ class RankState:
         names = {id(parameter): name for name, parameter in self.named_parameters()}
         order = []
         for path, optimizer in self.optimizers.items():
-            if any(id(parameter) not in names for parameter in parameters_of(optimizer)):
+            outside = [weight for weight in parameters_of(optimizer) if id(weight) not in names]
+            if outside and self.tracker:
+                raise ScriptError(
+                    f"the Trainer's optimizer updates a tensor of shape {list(outside[0].shape)} "
+                    "that is not a parameter of the model, so checkpoints would lack it",
+                    hint="before training, make it or its module an attribute of the model, as in "
+                    "`model.criterion = criterion`",
+                    code=Code.UNSAVED_STATE,
+                )
+            if outside:
                 raise ScriptError(
                     f"the optimizer {path!r} updates a tensor that is not in the dict that "
                     "setup() returns",
