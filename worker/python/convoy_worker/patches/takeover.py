@@ -14,6 +14,13 @@ GROUP_PRESENCE = Patch(
     ("is_initialized",),
     is_optional=True,
 )
+WORLD_BEFORE_TRAINING = Patch(
+    versions.TORCH,
+    "The script's own code sees one process until it trains, so that it keeps all its samples.",
+    ("torch.distributed",),
+    ("get_world_size",),
+    is_optional=True,
+)
 TORCH_SAVING = Patch(
     versions.TORCH,
     "A script that was stopped must not save its untrained model in a `finally` block.",
@@ -133,7 +140,6 @@ LIGHTNING_LOGGERS = Patch(
         "MLFlowLogger.experiment",
         "NeptuneLogger.experiment",
         "TensorBoardLogger.experiment",
-        "WandbLogger.experiment",
     ),
     is_optional=True,
 )

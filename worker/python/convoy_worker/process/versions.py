@@ -49,9 +49,11 @@ PYTHON = Library("Python", (3, 10), (3, 15))
 TORCH = Library("torch", (2, 5), (2, 16))
 TRANSFORMERS = Library("transformers", (4, 50), (5, 27))
 LIGHTNING = Library("Lightning", (2, 1), (2, 6))
-# These two are patched if a script imports them, but any version is accepted.
+# These are patched if a script imports them, but any version is accepted.
 ACCELERATE = Library("accelerate", (1, 5), (1, 16))
 TORCHVISION = Library("torchvision", (0, 20), (0, 29))
+WANDB = Library("wandb", (0, 32), (0, 32))
+MLFLOW = Library("MLflow", (3, 19), (3, 19))
 
 
 def or_other_python(cure: str) -> list[str]:

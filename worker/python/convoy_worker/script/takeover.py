@@ -7,7 +7,7 @@ import ast
 import contextlib
 import functools
 import logging
-import os
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,7 +19,8 @@ from convoy_worker.patches import Patch
 from convoy_worker.patches import takeover as patches
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.import_watch import ImportWatch
-from convoy_worker.process.job_code import Job
+from convoy_worker.process.job_code import Job, is_job_code
+from convoy_worker.script import trackers
 from convoy_worker.script.hardware import on_device, options_of, without_hardware
 from convoy_worker.script.seeding import save_global_generators
 
@@ -196,6 +197,8 @@ class Takeover(Interception):
                 if hasattr(logger, "_get_next_version"):
                     # The logger remembers this, so it chooses it while it is still patched.
                     _ = logger.version
+        if self.is_main and Job.edition > 1:
+            trackers.start_run_of(call.trainer, call.is_lightning)
         self.stop()
 
     def patch(self, module: str) -> None:
@@ -230,9 +233,20 @@ class Takeover(Interception):
 
     def run(self, execute_script: Callable[[], None]) -> None:
         if self.is_main and Job.edition > 1:
-            # This also covers the script's own calls of wandb, including those in its callbacks.
-            os.environ["WANDB_MODE"] = "disabled"
+            trackers.install()
+            self.apply(patches.WORLD_BEFORE_TRAINING, self.one_for_job_code)
         super().run(execute_script)
+
+    def one_for_job_code(self, get_world_size: Callable[..., int]) -> Callable[..., int]:
+        def world_size(*arguments: Any, **options: Any) -> int:
+            file = sys._getframe(1).f_code.co_filename
+            is_own = Job.script is not None and is_job_code(file, Job.script)
+            # The script may have imported this function by name, and call it in a step.
+            if not self.is_stopped and is_own:
+                return 1
+            return get_world_size(*arguments, **options)
+
+        return world_size
 
     def refused(self, search: Callable[..., Any]) -> Callable[..., NoReturn]:
         def refuse(*_arguments: Any, **_options: Any) -> NoReturn:

@@ -26,6 +26,7 @@ from convoy_worker.frameworks.hugging_face.recipe import Schedule, evaluates
 from convoy_worker.frameworks.hugging_face.reporting import Reporter
 from convoy_worker.frameworks.hugging_face.split_evaluation import SplitEvaluation
 from convoy_worker.frameworks.hugging_face.trainer_state import Record
+from convoy_worker.frameworks.step_log import StepLog
 from convoy_worker.patches import hugging_face as patches
 from convoy_worker.patches import replacing
 from convoy_worker.ranks.libraries.accelerate import showing_ranks
@@ -89,6 +90,12 @@ class Loop:
 
     def step(self, batches: list[Any], progress: Progress) -> dict[str, Any]:
         """Returns the loss and the logged values."""
+        log = StepLog(self.script, self.trainer)
+        with log.recording():
+            values = self.advance(batches, progress)
+        return log.values | values
+
+    def advance(self, batches: list[Any], progress: Progress) -> dict[str, Any]:
         trainer = self.trainer
         step = self.first_step + progress.step
         self.begin_step(step)

@@ -27,6 +27,7 @@ from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
+from convoy_worker.script.trackers import Receiver
 from convoy_worker.training.evaluation import BatchOutputs
 from convoy_worker.training.replica import AUTOCAST_TYPES
 
@@ -71,6 +72,10 @@ class LossForm:
         patches.HUGGING_FACE_LOG.replace(
             lambda _trainer, values, *_, **__: self.logged.update(values)
         )
+        Receiver.log_values = self.log_numbers
+
+    def log_numbers(self, values: Mapping[str, Any]) -> None:
+        self.logged.update({name: value for name, value in values.items() if is_number(value)})
 
     def model(self) -> Any:
         model = self.trainer.model

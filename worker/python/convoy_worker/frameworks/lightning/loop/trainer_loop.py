@@ -22,7 +22,6 @@ from convoy_worker.frameworks.lightning import callbacks, hooks
 from convoy_worker.frameworks.lightning.logs import logged_loss
 from convoy_worker.frameworks.lightning.loop.gradients import Gradients
 from convoy_worker.frameworks.lightning.loop.loaders import OneBatch
-from convoy_worker.frameworks.lightning.loop.logger import StepLog
 from convoy_worker.frameworks.lightning.loop.schedule import Schedule
 from convoy_worker.frameworks.lightning.loop.state import LoopState
 from convoy_worker.frameworks.lightning.loop.strategy import mean_of_ranks, seeing_no_other_ranks
@@ -31,6 +30,7 @@ from convoy_worker.frameworks.lightning.loop.validation import (
     averaging_final_results,
     merge_training_results,
 )
+from convoy_worker.frameworks.step_log import StepLog
 from convoy_worker.patches import replacing
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.evaluation import run_alone
@@ -116,17 +116,13 @@ class TrainerLoop:
             self.wants_to_stop = True
             state.metrics = None
             return {"loss": None}
-        rank = Rank.current
         log = StepLog(self.script, self.trainer)
         self.step_number = progress.step
         self.losses = []
         # A restored rank would lack this value.
         self.strategy.gradients.is_averaged = False
-        StepLog.by_rank[rank] = log
-        try:
+        with log.recording():
             ends_epoch = self.advance(batches, progress, log)
-        finally:
-            del StepLog.by_rank[rank]
         if list(self.trainer.optimizers) != self.optimizers:
             raise ScriptError(
                 "a hook replaces the Trainer's optimizers, so a new worker could not continue",
