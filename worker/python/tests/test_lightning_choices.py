@@ -29,6 +29,8 @@ NEEDS_STEP_FORM = {
 Module.has_batch_norm = False
 Module.train_dataloader = lambda self: DataLoader(samples(10, 0), 2, True, drop_last=True)
 OPTIONS["accumulate_grad_batches"] = 2""",
+    "in eval mode": "Module.training = property(lambda self: False, lambda self, mode: None)",
+    "uses wandb.log": "def note(self):\n    wandb.log({})\nModule.note = note",
     "may return None": "def step(self, batch):\n    return None\nModule.training_step = step",
     "uses self.logger": "def note(self):\n    self.logger.save()\nModule.note = note",
     "changes weights": "def follow(self):\n    self.bias.data.mul_(0.9)\nModule.follow = follow",
@@ -47,6 +49,21 @@ OPTIONS["devices"] = 2
 Module.train_dataloader = lambda self: DataLoader(samples(20, seed=self.global_rank), 4)""",
     "val_check_interval": f"OPTIONS.update(val_check_interval=2, callbacks=[{STOPPER}])",
 }
+SHUFFLED = "Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, shuffle=True)\n"
+DIVIDED_IN_ORDER = """
+def train_dataloader(self):
+    sampler = torch.utils.data.DistributedSampler(samples(20, 0), shuffle=False)
+    return DataLoader(sampler.dataset, 4, sampler=sampler)
+Module.train_dataloader = train_dataloader
+OPTIONS["devices"] = 2"""
+# The code, the form, and the number of samples in an epoch.
+FIXED_ORDERS = [
+    ("", "loss", 20),
+    ("", "step", 20),
+    ("OPTIONS['limit_train_batches'] = 3", "step", 12),
+    (SHUFFLED + "OPTIONS['overfit_batches'] = 3", "step", 12),
+    (DIVIDED_IN_ORDER, "step", 20),
+]
 # The code, and some of the keys that it implies in the "step" form.
 LENGTHS = {
     "OPTIONS.update(max_epochs=None, max_steps=7.0)": {"steps": 7, "evaluate_every_steps": 5},
@@ -110,12 +127,13 @@ CHOSEN_KEYS = (
 )
 
 
-def load(project, code, form):
+def load(project, code, form, shards=1):
     """Imports the script as a worker does, which takes less time than a whole check."""
     project.write("lightning_trainer.py", code, "main()")
     python = {"main": True, "edition": 2, "form": form}
     project.set(python=python, training={"epochs": 3, "global_batch": 4})
-    return interface.import_script(json.dumps(project.spec), form == "step", False, None, 1).script
+    spec = json.dumps(project.spec)
+    return interface.import_script(spec, form == "step", False, None, shards).script
 
 
 def needed():
@@ -145,7 +163,7 @@ def test_script_with_only_what_convoy_does_keeps_the_loss_form(project):
     code = f"""
 OPTIONS.update(callbacks=[{STOPPER}, callbacks.LearningRateMonitor()], limit_test_batches=2)
 Module.test_step = Module.on_fit_end = lambda *_: None"""
-    project.set(training={"patience": 2, "best_by": "loss"})
+    project.set(python={"sampler": True}, training={"patience": 2, "best_by": "loss"})
     script = load(project, code, "loss")
     assert "form" not in needed()
     assert needed()["patience"] == 2
@@ -221,12 +239,50 @@ Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, sampler=sam
         load(project, code, "loss").functions["dataset"]()
 
 
-def test_loader_that_does_not_shuffle_is_told_how_to_keep_its_order(project):
-    assert_contains(" ".join(load(project, "", "step").notes), "python.sampler = true")
-
-
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_loader_that_does_not_shuffle_keeps_its_order_with_the_sampler_key(project, form):
+@pytest.mark.parametrize(("code", "form", "draws"), FIXED_ORDERS)
+def test_order_that_the_trainer_keeps_is_kept(project, code, form, draws):
     project.set(python={"sampler": True})
-    functions = load(project, "", form).functions
-    assert list(functions["sampler"](functions["dataset"]())) == list(range(20))
+    functions = load(project, code, form).functions
+    assert list(functions["sampler"](functions["dataset"]())) == list(range(draws))
+    assert needed()["sampler"]
+
+
+def test_spec_that_shuffles_an_ordered_loader_is_warned(project):
+    warnings = load(project, "", "step").warning_log.new_lines()
+    assert_contains(" ".join(warnings), "implies python.sampler = true")
+
+
+@pytest.mark.parametrize("code", [SHUFFLED, "OPTIONS['devices'] = 2"])
+def test_loader_that_the_trainer_shuffles_needs_no_sampler(project, code):
+    load(project, code, "step")
+    assert "sampler" not in needed()
+
+
+def test_limited_epochs_on_several_devices_draw_from_all_samples(project):
+    project.set(python={"sampler": True})
+    functions = load(project, "OPTIONS.update(devices=2, limit_train_batches=1)", "step").functions
+    drawn = list(functions["sampler"](functions["dataset"]()))
+    assert len(drawn) == 8 <= max(drawn)
+
+
+def test_script_that_selects_by_rank_before_fit_keeps_all_samples(project):
+    code = """
+own = range(torch.distributed.get_rank(), 20, torch.distributed.get_world_size())
+ARGUMENTS["train_dataloaders"] = DataLoader(torch.utils.data.Subset(samples(20, 0), own), 4)"""
+    script = load(project, code, "step", shards=4)
+    assert len(script.functions["dataset"]()) == 20
+    assert "get_rank" not in " ".join(script.warning_log.new_lines())
+
+
+def test_callbacks_and_limits_are_refused_if_the_spec_supplies_the_data(project):
+    project.write("lightning_trainer.py", "OPTIONS['callbacks'] += [Average()]", "main()")
+    project.set(python={"main": True, "edition": 2})
+    script = interface.import_script(json.dumps(project.spec), False, False, 2, 1).script
+    assert_contains(" ".join(script.refusals.found["data"]), "the callback Average")
+
+
+def test_monitored_name_that_is_too_long_for_a_spec_gets_a_clear_error(project):
+    code = "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(monitor='val_' + 'x' * 61)]"
+    with pytest.raises(ScriptError, match="has 65 bytes, but at most 64"):
+        load(project, code, "step")
+    assert "best_by" not in needed()

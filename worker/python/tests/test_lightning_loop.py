@@ -224,7 +224,7 @@ OPTIONS["callbacks"] += [callbacks.LambdaCallback({save_at}=save)]"""
     write(project, f"{code}\nOPTIONS['max_epochs'] = 4{saving}")
     uninterrupted = run_own_trainer()
     resuming = "OPTIONS['max_epochs'] = 4\nARGUMENTS['ckpt_path'] = 'data/start.ckpt'"
-    write(project, f"{code}\n{resuming}", epochs=2)
+    write(project, f"{code}\n{resuming}", epochs=2).set(python={"sampler": True})
     group = train_with_new_workers(project, 10)
     assert "but the spec" not in group.warnings()
     # A resumed Trainer leaves a backbone frozen that its callback had unfrozen.

@@ -11,9 +11,10 @@ from typing import Any
 from torch import nn
 from torch.utils import data
 
-from convoy_worker.process.errors import Code
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
+from convoy_worker.training.logged_values import MAX_NAME_BYTES
 
 # BatchNorm needs two samples. Must match `common/src/partition.rs`.
 MIN_SHARD_SAMPLES = 2
@@ -160,6 +161,14 @@ class Recipe:
 
     def declare_ranking(self, metric: str, is_highest_best: bool) -> None:
         """Declares the metric that selects the best epoch."""
+        size = len(metric.encode())
+        if size > MAX_NAME_BYTES and self.script.edition > 1:
+            raise ScriptError(
+                f"the name of the metric that selects the best epoch has {size} bytes, but at most "
+                f"{MAX_NAME_BYTES} are supported: {metric!r}",
+                hint="shorten it, both where the script reports it and where it monitors it",
+                code=Code.INVALID_VALUE,
+            )
         self.declare("training.best_by", metric)
         if metric not in STANDARD_METRICS:
             self.declare("training.best_is", "highest" if is_highest_best else "lowest")

@@ -213,7 +213,7 @@ class Adapter:
         return self.find_split(self.builders.validation_data(), VALIDATION_HOOK)
 
     def sampler(self, dataset: Any) -> Any:
-        return loaders.training_sampler(self.script, self.training_split, dataset)
+        return loaders.training_sampler(self.training_split, dataset)
 
     def validation_dataset(self) -> Any:
         return self.validation_split.dataset if self.validation_split else None

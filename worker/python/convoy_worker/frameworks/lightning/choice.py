@@ -54,6 +54,7 @@ STAND_IN_ATTRIBUTES = (
 TRAINER_USE = re.compile(
     r"self\.(loggers?|all_gather|optimizers|lr_schedulers)"
     rf"|self\.trainer\.(?!({'|'.join(STAND_IN_ATTRIBUTES)})$)\w+"
+    r"|wandb\.(run\.)?log|mlflow\.log_(metrics?|image|figure)"
 )
 RANK_USE = re.compile(r"self\.(global|local)_rank")
 # The usual ways of updating a teacher or an average.
@@ -76,6 +77,17 @@ def check_loss_form(script: Script, call: TrainerCall) -> None:
         require_step_form(reasons[0])
 
 
+def refuse_loop_features(script: Script, call: TrainerCall) -> None:
+    """For a spec with [data], with which the Trainer's own loop can't run."""
+    module = uncompiled(call.arguments["model"])
+    for reason in [*setting_reasons(call, module), *callback_reasons(call.trainer, module)]:
+        script.refuse_unless_accepted(
+            "data",
+            f"the Trainer's own loop does not run with [data], but {reason}",
+            "let the script load its own data, and write a new spec with `convoy new`",
+        )
+
+
 def check_last_step(script: Script, call: TrainerCall, loader: Any) -> None:
     """Raises if the "loss" form would have fewer steps in an epoch than the Trainer."""
     accumulation = call.trainer.accumulate_grad_batches
@@ -95,6 +107,8 @@ def setting_reasons(call: TrainerCall, module: Any) -> Iterator[str]:
     trainer = call.trainer
     if not module.automatic_optimization:
         yield "the module uses manual optimization"
+    if not module.training:
+        yield "the module is in eval mode when fit() starts"
     if call.arguments.get("ckpt_path") or trainer._checkpoint_connector._user_managed:
         yield "fit() gets a ckpt_path"
     for name in LOOP_OPTIONS:

@@ -6,7 +6,7 @@ Trainer of a script that calls `fit()`, and `choice` requires it wherever the ot
 """
 
 from convoy_worker.frameworks.lightning.adapter import Adapter
-from convoy_worker.frameworks.lightning.choice import check_loss_form
+from convoy_worker.frameworks.lightning.choice import check_loss_form, refuse_loop_features
 from convoy_worker.frameworks.lightning.loop.adapter import LoopAdapter
 from convoy_worker.frameworks.lightning.main import MainAdapter
 from convoy_worker.frameworks.lightning.manual import ManualOptimization
@@ -27,6 +27,8 @@ def adapt(script: Script) -> None:
             LoopAdapter(script, call).install()
             return
         check_loss_form(script, call)
+    elif call and script.follows_trainer:
+        refuse_loop_features(script, call)
     adapter = MainAdapter(script, call) if call else Adapter(script)
     functions = script.functions
     # Even without a Trainer, the module's hooks may supply the data and the optimizer.

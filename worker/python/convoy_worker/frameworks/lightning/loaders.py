@@ -2,7 +2,8 @@
 Convoy forms the batches itself, so it warns of a loader's other settings.
 
 By default, Convoy takes every sample once per epoch, in its own order. It uses the training
-loader's sampler only if the spec sets `python.sampler` (`script.has_sampler`).
+loader's sampler only if the spec sets `python.sampler` (`script.has_sampler`). In edition 2, a
+Trainer that does not shuffle asks for that key too.
 """
 
 from collections.abc import Callable
@@ -12,8 +13,9 @@ import torch
 from torch.utils import data
 
 from convoy_worker.frameworks.lightning.hooks import as_list, overrides
+from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
 from convoy_worker.frameworks.lightning.unsupported import can_use_step_form, require_step_form
-from convoy_worker.frameworks.recipe import sampler_of
+from convoy_worker.frameworks.recipe import Recipe, sampler_of
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
@@ -30,6 +32,8 @@ class Split(NamedTuple):
     collate: Callable[[list[Any]], Any]
     # The script's loader, if it has one for exactly this dataset.
     loader: "data.DataLoader[Any] | None" = None
+    # Whether the Trainer would take all samples in their order, in every epoch.
+    is_ordered: bool = False
 
 
 def call_loader_hook(script: Script, owner: Any, hook: str) -> "data.DataLoader[Any] | None":
@@ -78,7 +82,26 @@ def read_loader(script: Script, loader: "data.DataLoader[Any]", hook: str) -> Sp
         warn_of_worker_init(script, loader, hook)
         return Split(data.Subset(loader.dataset, sampler.indices), loader.collate_fn)
     warn_of_ignored_settings(script, loader, hook)
-    return Split(loader.dataset, loader.collate_fn, loader)
+    is_ordered = hook == TRAINING_HOOK and trainer_keeps_order(script, loader)
+    if is_ordered:
+        Recipe(script).declare("python.sampler", True)
+    return Split(loader.dataset, loader.collate_fn, loader, is_ordered)
+
+
+def trainer_keeps_order(script: Script, loader: "data.DataLoader[Any]") -> bool:
+    """Always False in edition 1, whose jobs shuffle anyway."""
+    call = script.trainer_call
+    sampler = sampler_of(loader)
+    if not (call and script.follows_trainer and takes_each_sample_once(sampler, loader.dataset)):
+        return False
+    if call.options.get("overfit_batches"):
+        return True
+    if type(sampler) is data.DistributedSampler:
+        return not sampler.shuffle
+    # On several devices, the Trainer replaces the sampler by one that shuffles.
+    has_several_devices = devices_per_node(call) * node_count(call) > 1
+    is_replaced = has_several_devices and call.options.get("use_distributed_sampler", True)
+    return type(sampler) is data.SequentialSampler and not is_replaced
 
 
 def warn_of_worker_init(script: Script, loader: "data.DataLoader[Any]", hook: str) -> None:
@@ -118,11 +141,6 @@ def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hoo
             need("python.sampler", True)
             cure = "set python.sampler = true"
         ignored.insert(0, f"{type(sampler).__name__} ({cure})")
-    if hook == TRAINING_HOOK and script.follows_trainer and type(sampler) is data.SequentialSampler:
-        script.notes.append(
-            "the training loader does not shuffle, but Convoy does. To keep its order, set "
-            "python.sampler = true"
-        )
     script.warn_of(
         f"Convoy takes every sample of {hook}() once per epoch, so these DataLoader settings are "
         "ignored",
@@ -134,13 +152,13 @@ def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hoo
     )
 
 
-def training_sampler(script: Script, split: Split, dataset: Any) -> Any:
+def training_sampler(split: Split, dataset: Any) -> Any:
     """The result of `sampler()` for a job with `python.sampler`. Such a job needs a sampler, so a
-    loader without a special one gets a plain shuffle, as it would without that key.
+    loader without a special order gets a plain shuffle, as it would without that key.
     """
+    if split.is_ordered:
+        return data.SequentialSampler(dataset)
     sampler = None if split.loader is None else sampler_of(split.loader)
-    if script.follows_trainer and type(sampler) is data.SequentialSampler:
-        return sampler
     if sampler is None or takes_each_sample_once(sampler, dataset):
         return data.RandomSampler(dataset)
     # A batch sampler may wrap a distributed one.

@@ -22,7 +22,6 @@ from convoy_worker.frameworks.lightning.loop.state import trainer_state
 from convoy_worker.frameworks.lightning.loop.template import Template
 from convoy_worker.frameworks.lightning.loop.trainer_loop import TrainerLoop
 from convoy_worker.frameworks.lightning.unsupported import LoopInLoader
-from convoy_worker.frameworks.recipe import sampler_of
 from convoy_worker.ranks.libraries.fabric import keep_default_dtype_per_rank
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
@@ -80,17 +79,15 @@ class LoopAdapter:
     def shorten_passes(self) -> None:
         if self.draws is None:
             return
-        sampler = sampler_of(self.template.training_loader)
-        if type(sampler) is data.SequentialSampler or self.template.trainer.overfit_batches:
+        if self.split.is_ordered or self.template.trainer.overfit_batches:
             # Every epoch has the same samples.
             subset = data.Subset(self.split.dataset, range(self.draws))
-            self.split = loaders.Split(subset, self.split.collate)
+            self.split = loaders.Split(subset, self.split.collate, is_ordered=True)
             self.draws = None
-        else:
-            self.schedule.recipe.declare("python.sampler", True)
+        self.schedule.recipe.declare("python.sampler", True)
 
     def sampler(self, dataset: Any) -> Any:
-        sampler = loaders.training_sampler(self.script, self.split, dataset)
+        sampler = loaders.training_sampler(self.split, dataset)
         if self.draws is None:
             return sampler
         return FirstDraws(sampler, self.draws)
