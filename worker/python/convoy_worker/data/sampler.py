@@ -182,7 +182,7 @@ class Sampler:
             raise ScriptError(
                 f"{problem}, so the job would never reach the remaining samples", hint=cure
             )
-        self.script.note_change("sampler-order", problem, f"if that is not intended, {cure}")
+        self.script.note_change("sampler_order", problem, f"if that is not intended, {cure}")
 
     def repeats_by_itself(self) -> bool:
         """Whether one sampler has the same order twice, as it then has under its Trainer."""
@@ -240,7 +240,7 @@ class Sampler:
             )
         if not has_same_length:
             self.script.note_change(
-                "sampler-length",
+                "sampler_length",
                 "the length of the sampler varies: each epoch is truncated or padded with repeats "
                 "to match the first",
             )
@@ -274,7 +274,7 @@ class Sampler:
         by_rank = [list_as_rank(index, self.data_shards) for index in range(self.data_shards)]
         if all(have_same_samples(by_rank[0], by_rank[index]) for index in self.compared_ranks):
             self.script.note_change(
-                "sampler-seed",
+                "sampler_seed",
                 "the sampler gives ranks 0 and 1 the same samples, since it has the same seed on "
                 "all ranks",
                 "to draw independently, seed its generator with random.getrandbits(31) + "
