@@ -14,10 +14,12 @@ script.refuse_unless_accepted("limit", "all batches are used")
 
 
 def test_check_reports_the_features_that_are_not_accepted(project):
-    project.tiny(REFUSES).set(python={"edition": 2, "accept": ["limit", "typo"]})
+    # The check may not reach the step in which a hook changes the data.
+    accept = ["limit", "typo", "changed_data"]
+    project.tiny(REFUSES).set(python={"edition": 2, "accept": accept})
     report = project.validate()
     assert report["refusal"]["causes"] == ["fsdp is not used"]
-    assert_contains(report["refusal"]["hints"][0], 'accept = ["limit", "typo", "strategy"]')
+    assert_contains(report["refusal"]["hints"][0], '"typo", "changed_data", "strategy"]')
     assert_contains(str(report["warnings"]), 'python.accept lists ["typo"]')
 
 

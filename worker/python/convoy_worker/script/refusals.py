@@ -10,6 +10,15 @@ import json
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.warning_log import Warn
 
+# These features may first show in a step that the check does not run.
+LATE_FEATURES = (
+    "changed_data",
+    "on_train_batch_start",
+    "sampler_length",
+    "sampler_seed",
+    "should_epoch_stop",
+)
+
 
 class Refusals:
     def __init__(self, accepted: list[str]) -> None:
@@ -50,7 +59,7 @@ class Refusals:
         return error
 
     def warn_of_unused_names(self, warn: Warn) -> None:
-        if unused := [name for name in self.accepted if name not in self.found]:
+        if unused := [name for name in self.accepted if name not in (*self.found, *LATE_FEATURES)]:
             warn(
                 Code.INVALID_VALUE,
                 f"python.accept lists {json.dumps(unused)}, but the check found no such feature",
