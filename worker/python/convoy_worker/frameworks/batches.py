@@ -3,10 +3,10 @@
 A *pass* is one of the Trainer's epochs. Its last step may be short, and then has fewer batches.
 """
 
-import math
 from collections.abc import Callable
 from typing import Any
 
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.script.script import Script
 
 Collate = Callable[[list[Any]], Any]
@@ -17,10 +17,19 @@ def collate_in_batches(script: Script, collate: Collate, accumulation: int) -> C
 
     All ranks get the same number of batches in a step, unless one has fewer samples than that.
     """
+    if shard_size(script) < accumulation:
+        # The Trainer would divide the sum of fewer losses by `accumulation`.
+        raise ScriptError(
+            f"the Trainer accumulates {accumulation} batches in a step, but a data shard has only "
+            f"{shard_size(script)} samples",
+            hint="lower training.data_shards or the Trainer's accumulation, or raise "
+            "training.global_batch",
+            code=Code.BATCH_SIZE,
+        )
 
     def collate_shard(samples: list[Any]) -> list[Any]:
         if script.training["data_shards"] == 1:
-            starts = list(range(0, len(samples), batch_size(script, accumulation)))
+            starts = batch_starts(script, accumulation, len(samples))
         else:
             # Spread the samples evenly, since a part of the Trainer's short batch may be empty.
             is_last = len(samples) in script.last_shard_sizes
@@ -40,10 +49,14 @@ def batches_per_pass(script: Script, accumulation: int) -> int:
 
 
 def last_step_batches(script: Script, accumulation: int) -> int:
-    count = math.ceil(max(script.last_shard_sizes) / batch_size(script, accumulation))
-    return min(count, accumulation)
+    return len(batch_starts(script, accumulation, max(script.last_shard_sizes)))
 
 
-def batch_size(script: Script, accumulation: int) -> int:
-    shard_size = script.training["global_batch"] / script.training["data_shards"]
-    return math.ceil(shard_size / accumulation)
+def batch_starts(script: Script, accumulation: int, samples: int) -> list[int]:
+    """Where the batches of a full shard start, as far as a shard of `samples` reaches."""
+    starts = [shard_size(script) * index // accumulation for index in range(accumulation)]
+    return [start for start in starts if start < samples]
+
+
+def shard_size(script: Script) -> int:
+    return int(script.training["global_batch"] // script.training["data_shards"])
