@@ -195,11 +195,11 @@ Callback = build(model)
 """
 CALLBACKS["compiled layers"] = """
 model[0].compile(backend='aot_eager')
-def scaled_by(network):
-    return lambda _, inputs, output: output * (1 + network[0].bias.detach().mean())
-model[3].register_forward_hook(scaled_by(model))
+def scaled_by(layer):
+    return lambda _, inputs, output: output * (1 + layer.bias.detach().mean())
+model[3].register_forward_hook(scaled_by(model[0]))
 model[3] = torch.compile(model[3], backend='aot_eager')
-nn.utils.parametrizations.weight_norm(model[1], dim=0).register_forward_hook(scaled_by(model))
+nn.utils.parametrizations.weight_norm(model[1], dim=0).register_forward_hook(scaled_by(model[0]))
 Callback = Hook
 """
 CALLBACKS["own state_dict"] = """
