@@ -337,8 +337,27 @@ def test_long_check_finds_a_log_that_a_new_rank_would_lack(project):
 
 
 def test_hook_that_changes_the_dataset_is_refused(project):
-    write(project, with_before("trainer.data.scale += trainer.step"))
-    assert_contains(json.dumps(project.validate()), "a hook changes Points.scale", "changed_data")
+    code = "points.scale += 1; points.kept = [1]; points.transform = abs; fill_cache()"
+    data = """
+points.kept = [0]
+points.transform = points.cache = None
+def fill_cache():
+    points.cache = points.cache or {0: 1}"""
+    write(project, data, with_before(code))
+    refusal = json.dumps(project.validate()["refusal"])
+    assert_contains(refusal, "Points.scale", "Points.kept", "Points.transform", "changed_data")
+    assert "Points.cache" not in refusal
+
+
+def test_accepted_change_of_the_dataset_stays_within_its_rank_and_step(project):
+    code = """
+class Callback(Hook):
+    def before(self, trainer):
+        points.scale += 1
+    def after(self, trainer):
+        assert points.scale == 2"""
+    write(project, code).set(python={"accept": ["changed_data"]})
+    assert Group(project).train(2).digest() == Group(project, workers=2).train(2).digest()
 
 
 def test_long_own_step_may_add_a_parameter_group_from_edition_2_on(project):
