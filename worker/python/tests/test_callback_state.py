@@ -12,7 +12,10 @@ import pytest
 import torch
 from convoy_worker.distributed.rank import Rank, World
 from convoy_worker.frameworks.callback_state import load_rank_zero
+from convoy_worker.process.errors import StateMismatch
 from convoy_worker.process.job_code import Job
+from convoy_worker.ranks.tracking.baseline import Baseline, Scope
+from convoy_worker.ranks.tracking.decoding import ObjectDecoder
 from convoy_worker.tensors.packing import unpack
 from support.groups import Group, ScriptFailed, Worker
 from support.projects import assert_contains
@@ -67,6 +70,7 @@ import collections, dataclasses, enum, pathlib, random, numpy
 Pair = collections.namedtuple('Pair', 'first second')
 class Phase(enum.Enum):
     LATE = 1
+Parts = enum.Flag('Parts', 'HEAD NECK BODY')
 @dataclasses.dataclass(slots=True)
 class Meter:
     total: float = 0.0
@@ -90,6 +94,7 @@ class Callback(Hook):
             self.alias = self.lists['first']
             self.kinds = [Pair(Phase.LATE, pathlib.Path('a')), {1, 'a'}, torch.Size([2]), Meter()]
             self.kinds += [torch.float16, range(3), collections.deque([1], 1), torch.relu]
+            self.parts = Parts.HEAD | Parts.BODY
             self.generators = [random.Random(1), numpy.random.default_rng(1)]
             self.generators.append(numpy.random.RandomState(1))
             self.torch = torch.Generator().manual_seed(1)
@@ -358,6 +363,48 @@ class Callback(Hook):
         assert points.scale == 2"""
     write(project, code).set(python={"accept": ["changed_data"]})
     assert Group(project).train(2).digest() == Group(project, workers=2).train(2).digest()
+
+
+def write_package(tmp_path_factory):
+    """Returns code that installs `late_package`, outside the job's folder."""
+    folder = tmp_path_factory.mktemp("packages")
+    (folder / "late_package.py").write_text("class Meter: pass")
+    return f"import sys; sys.path.append({str(folder)!r})"
+
+
+def test_long_new_worker_imports_a_package_that_only_a_hook_imports(project, tmp_path_factory):
+    code = "import late_package; self.meter = late_package.Meter()"
+    assert_new_workers_change_nothing(
+        write(project, write_package(tmp_path_factory), with_before(code))
+    )
+
+
+def test_object_of_a_package_that_a_state_may_not_name_is_refused(project, tmp_path_factory):
+    code = "self.meter = __import__('late_package').Meter()"
+    with pytest.raises(ScriptFailed, match="Meter into Callback.meter"):
+        Group(write(project, write_package(tmp_path_factory), with_before(code))).train(1)
+
+
+@pytest.mark.parametrize(
+    "encoded",
+    [
+        ["named", "unrelated", "Meter"],
+        ["named", "pytest", "main"],
+        ["named", "argparse", "FileType"],
+        ["dtype", "load"],
+        ["closure", "torch.nn.init", "<module>", 0, [], None],
+        ["composite", ["named", "builtins", "sum"], [1, 2]],
+        ["enum", ["named", "builtins", "abs"], 1],
+    ],
+    ids=str,
+)
+def test_state_imports_no_other_package_and_calls_no_function(tmp_path, monkeypatch, encoded):
+    (tmp_path / "unrelated.py").write_text("class Meter: pass")
+    monkeypatch.syspath_prepend(tmp_path)
+    baseline = Baseline(Scope({}, {}, {}, frozenset()), [])
+    with pytest.raises(StateMismatch):
+        ObjectDecoder(baseline, {}, {}, torch.device("cpu")).decode(encoded)
+    assert "unrelated" not in sys.modules
 
 
 def test_long_own_step_may_add_a_parameter_group_from_edition_2_on(project):

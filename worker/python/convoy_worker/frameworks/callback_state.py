@@ -22,13 +22,6 @@ from convoy_worker.ranks.tracking.tracker import Tracker, is_stepped
 from convoy_worker.script.hardware import OPTIONS_ATTRIBUTE
 from convoy_worker.tensors.packing import Tensors
 
-TRAINER_PACKAGES = (
-    "accelerate",
-    "lightning",
-    "lightning_fabric",
-    "pytorch_lightning",
-    "transformers",
-)
 # By the id of each dict that `load_rank_zero` has filled. These remember its initial contents.
 LOADED_STATES: dict[int, RankState] = {}
 
@@ -93,7 +86,7 @@ def is_part_of_trainer(cls: type) -> bool:
     if issubclass(cls, nn.Module | dict) or is_stepped(cls):
         return False
     is_from_script = kinds.has_base(cls, ("LightningDataModule", *kinds.CALLBACK_CLASSES))
-    return kinds.is_from(cls, TRAINER_PACKAGES) and not is_from_script
+    return kinds.is_from(cls, kinds.TRAINER_PACKAGES) and not is_from_script
 
 
 def load_rank_zero(root: dict[str, Any], tensors: Tensors) -> None:

@@ -1,6 +1,7 @@
 """The inverse of `encoding`. It must meet the new objects in the order of their numbers."""
 
 import datetime
+import enum
 import importlib
 import random
 import types
@@ -26,7 +27,6 @@ VALUE_BUILDERS: dict[str, Callable[..., Any]] = {
     "complex": complex,
     "range": range,
     "path": Path,
-    "dtype": lambda name: getattr(torch, name),
     "device": torch.device,
     "timedelta": datetime.timedelta,
     "datetime": datetime.datetime.fromisoformat,
@@ -78,14 +78,18 @@ class ObjectDecoder:
         return self.hook_keys[number]
 
     def decode_enum(self, cls: Any, value: Any) -> Any:
-        return self.decode(cls)._value2member_map_[self.decode(value)]
+        return require_class(self.decode(cls), enum.Enum)(self.decode(value))
+
+    def decode_dtype(self, name: str) -> torch.dtype:
+        dtype = vars(torch).get(name)
+        return require(dtype if isinstance(dtype, torch.dtype) else None, f"the type torch.{name}")
 
     def decode_numpy_scalar(self, digits: str, dtype: str) -> Any:
         return importlib.import_module("numpy").frombuffer(bytes.fromhex(digits), dtype)[0]
 
     def decode_composite(self, cls: Any, parts: list[Any]) -> Any:
         decoded = list(map(self.decode, parts))
-        return kinds.compose(self.decode(cls), decoded)
+        return kinds.compose(require_class(self.decode(cls), kinds.COMPOSITE_TYPES), decoded)
 
     def decode_holder(
         self, cls: Any, max_length: int | None, attributes: dict[str, Any], items: list[Any]
@@ -137,7 +141,8 @@ class ObjectDecoder:
         elif form in ("RandomState", "Generator"):
             numpy_random = importlib.import_module("numpy.random")
             decoded = self.decode(state)
-            bits = getattr(numpy_random, decoded["bit_generator"])()
+            bits_class = getattr(numpy_random, decoded["bit_generator"])
+            bits = require_class(bits_class, numpy_random.BitGenerator)()
             generator = getattr(numpy_random, form)(bits)
             if form == "RandomState":
                 generator.set_state(decoded)
@@ -165,6 +170,13 @@ class ObjectDecoder:
             if content:
                 cell.cell_contents = content[0]
         return function
+
+
+def require_class(value: Any, bases: Any) -> Any:
+    """Decoding calls `value`, so it must not be just anything that a state names."""
+    if not (isinstance(value, type) and issubclass(value, bases)):
+        raise StateMismatch(f"the saved state is damaged: it has {value!r} in place of a class")
+    return value
 
 
 def require(value: Any, name: str) -> Any:

@@ -64,6 +64,13 @@ PREPROCESSOR_CLASSES = (
 )
 CONSTANT_PACKAGES = ("accelerate.state", "datasets", "evaluate", "inspect", "re", "typing")
 TABLE_PACKAGES = ("pandas", "polars", "pyarrow")
+TRAINER_PACKAGES = (
+    "accelerate",
+    "lightning",
+    "lightning_fabric",
+    "pytorch_lightning",
+    "transformers",
+)
 # The classes written in C whose instances consist only of attributes and items.
 NATIVE_BASES = (
     object,

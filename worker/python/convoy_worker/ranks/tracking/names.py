@@ -1,21 +1,48 @@
-"""Finds classes, functions and the code of closures by name, so that a state holds no code."""
+"""Finds classes, functions and the code of closures by name, so that a state holds no code.
 
+A state may name only the job's own code, the packages that it imports, and the libraries of a
+Trainer. Loading it calls none of the functions that it names. Hooks call them later, however, so a
+state must be trusted as much as the script.
+"""
+
+import argparse
+import ast
+import collections
 import functools
 import importlib
+import inspect
+import operator
 import sys
+import time
 import types
 import weakref
 from pathlib import Path
 from typing import Any
 
+from convoy_worker.ranks.tracking.kinds import TRAINER_PACKAGES
 from convoy_worker.script.fingerprints import is_job_file
 
-# The parts of the standard library that a state may name. The rest could start programs.
-STANDARD_MODULES = ("_operator", "argparse", "collections", "functools", "math", "time", "types")
+# A step may get objects from these even if the job does not import them.
+LIBRARIES = (
+    *TRAINER_PACKAGES,
+    "convoy_worker",
+    "math",
+    "numpy",
+    "omegaconf",
+    "torch",
+    "torchmetrics",
+)
 CODE_NAMES = ("co_name", "co_qualname")
+# With `math`, all that a state may name of the standard library. The rest could start programs.
 BUILTIN_VALUES: tuple[Any, ...] = (
     *(bool, dict, float, frozenset, int, list, set, slice, str, tuple),
     *(abs, len, max, min, print, sum),
+    *(collections.ChainMap, collections.Counter, collections.OrderedDict),
+    *(collections.UserDict, collections.UserList, collections.defaultdict, collections.deque),
+    *(operator.eq, operator.ge, operator.gt, operator.le, operator.lt, operator.ne),
+    *(operator.add, operator.mul, operator.sub, operator.truediv),
+    *(time.monotonic, time.perf_counter, time.struct_time, time.time),
+    *(argparse.Namespace, functools.partial, types.SimpleNamespace),
     *(types.CellType, types.MethodType, weakref.ref, *weakref.ProxyTypes),
 )
 BUILTINS = {value.__name__: value for value in BUILTIN_VALUES}
@@ -50,16 +77,47 @@ def find(module: str, name: str) -> Any:
 
 def find_module(name: str) -> types.ModuleType | None:
     """Imports the module if need be, since a hook may have imported it only when it ran."""
-    module = sys.modules.get(name)
-    if is_job_file(getattr(module, "__file__", None)):
-        return module
-    is_standard = name.partition(".")[0] in sys.stdlib_module_names
-    if "__main__" in name or (is_standard and name not in STANDARD_MODULES):
+    if name in job_modules():
+        return job_modules()[name]
+    package = name.partition(".")[0]
+    if "__main__" in name or not (package in LIBRARIES or package in job_packages()):
         return None
     try:
-        return module or importlib.import_module(name)
+        return sys.modules.get(name) or importlib.import_module(name)
     except ImportError:
         return None
+
+
+@functools.cache
+def job_modules() -> dict[str, types.ModuleType]:
+    """The job's own modules that every worker has. The first call must precede the first step."""
+    modules = {}
+    for name, module in list(sys.modules.items()):
+        # Reading an attribute of a lazy module would import it.
+        if is_job_file(inspect.getattr_static(module, "__file__", None)):
+            modules[name] = module
+    return modules
+
+
+@functools.cache
+def job_packages() -> set[str]:
+    """The job's own packages, and those in its import statements, even inside functions."""
+    names = list(job_modules())
+    files = [Path(str(module.__file__)) for module in job_modules().values()]
+    for file in files:
+        if file.suffix == ".py" and file.is_file():
+            names += imports_in(file)
+    return {name.partition(".")[0] for name in names} - sys.stdlib_module_names
+
+
+def imports_in(file: Path) -> list[str]:
+    names = []
+    for node in ast.walk(ast.parse(file.read_bytes())):
+        if isinstance(node, ast.Import):
+            names += [alias.name for alias in node.names]
+        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+            names.append(node.module)
+    return names
 
 
 @functools.cache
@@ -87,4 +145,5 @@ def codes_in(module: str) -> list[types.CodeType]:
     codes = [compile(Path(file).read_bytes(), file, "exec", dont_inherit=True)]
     for code in codes:
         codes += [inner for inner in code.co_consts if isinstance(inner, types.CodeType)]
-    return codes
+    # The bodies of the module and of its classes lack this flag.
+    return [code for code in codes if code.co_flags & inspect.CO_OPTIMIZED]

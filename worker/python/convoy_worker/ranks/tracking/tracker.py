@@ -20,7 +20,7 @@ from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.originals import fill_tensor
 from convoy_worker.ranks.private_parts import LARGE_BYTES
 from convoy_worker.ranks.state_parts import has_own_state
-from convoy_worker.ranks.tracking import kinds
+from convoy_worker.ranks.tracking import kinds, names
 from convoy_worker.ranks.tracking.arrays import MemoryOwners, read_array
 from convoy_worker.ranks.tracking.baseline import Baseline, Node, Scope, are_same, is_same
 from convoy_worker.ranks.tracking.decoding import ObjectDecoder, require
@@ -31,6 +31,7 @@ from convoy_worker.ranks.tracking.kinds import Contents
 TRACKED = "tracked"
 UNSTORABLE_CURES = (
     "create it when the object that holds it is created, or in the hook setup()",
+    "if a hook imports its package, import that at the top of the script instead",
     "if no later step needs it, keep it in a local variable",
 )
 OPAQUE_CURES = (
@@ -62,6 +63,7 @@ class Tracker:
         self, modules: dict[str, nn.Module], saved: dict[str, Any], members: list[Tensor]
     ) -> None:
         """`saved` are the other objects of the state, and `members` the tensors of `modules`."""
+        names.job_modules()
         roots = modules | self.scope.roots
         for path, value in saved.items():
             # A scheduler's `state_dict` omits these functions, of which a new group needs one more.
