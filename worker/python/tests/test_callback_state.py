@@ -221,6 +221,47 @@ class Callback(Hook):
         self.position += 1
         trainer.factor = 1 / next(self.factors)
 """
+CALLBACKS["ids"] = """
+class Callback(Hook):
+    def __init__(self):
+        self.decayed = {id(model[0].weight)}
+    def after(self, trainer):
+        if trainer.step == 2:
+            self.late = [id(model[3])]
+        assert id(model[0].weight) in self.decayed
+        assert trainer.step < 2 or self.late == [id(model[3])]
+"""
+CALLBACKS["set of layers"] = """
+model[2] = nn.Sequential(*[nn.Dropout(0.0) for _ in range(9)])
+model.scheduled = set(model[2])
+class Callback(Hook):
+    def before(self, trainer):
+        model[2][trainer.step].p += 0.1
+"""
+CALLBACKS["slices"] = """
+class Callback(Hook):
+    def start(self, trainer):
+        self.early = torch.zeros(6)
+    def after(self, trainer):
+        if trainer.step == 2:
+            late = torch.zeros(2, 3)
+            self.first = [self.early[2:], model[0].weight.detach()[1], late[1:, 1], late[0]]
+            self.late = late
+        if trainer.step >= 2:
+            self.early += 1
+            self.late += 1
+            trainer.factor = 1 + sum(part.sum().item() for part in self.first) / 50
+"""
+CALLBACKS["scaler"] = """
+class Callback(Hook):
+    def __init__(self):
+        self.scaler = object.__new__(torch.cuda.amp.GradScaler)
+        torch.amp.GradScaler.__init__(self.scaler, 'cpu', init_scale=1.0)
+    def after(self, trainer):
+        self.scaler.scale(trainer.loss)
+        self.scaler.update(self.scaler.get_scale() + 1)
+        assert self.scaler.get_scale() == trainer.step + 2
+"""
 METRICS = """
 import torchmetrics
 class Callback(Hook):
@@ -265,6 +306,7 @@ REFUSED = {
     "changes the class of model.0": (
         "nn.utils.parametrize.register_parametrization(model[0], 'weight', nn.Tanh())"
     ),
+    "a step changes Callback.meters": "next(iter(self.meters)).total = 1",
     "a hook of a parameter": "model[0].bias.register_hook(lambda gradient: gradient)",
     "a parameter that the model did not have": (
         "trainer.sgd.param_groups[0]['params'].append(nn.Parameter(torch.ones(1)))"
@@ -282,6 +324,7 @@ def with_before(code):
 class Callback(Hook):
     def __init__(self):
         self.factors = (index for index in range(9))
+        self.meters = {{Hook(), Hook()}}
     def before(self, trainer):
         {code}"""
 

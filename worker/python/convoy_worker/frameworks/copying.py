@@ -84,6 +84,8 @@ class ObjectCopier:
                 memo[key] = value.detach().clone()
 
     def copy(self, value: Any) -> Any:
+        if kinds.is_id(value, self.search.objects):
+            return id(self.copy(self.search.objects[value]))
         if id(value) in self.memo and not self.is_method_of_copy(value):
             return self.memo[id(value)]
         # The search has left out plain values, and the items of long containers.
@@ -144,16 +146,8 @@ class ObjectCopier:
         self.memo[id(holder)] = copied
         attributes, items = kinds.read(holder)
         attributes = {name: self.copy(value) for name, value in attributes.items()}
-        items = list(map(self.copy, items))
-        if isinstance(holder, dict):
-            items[::2] = map(self.copy_id, items[::2])
-        kinds.write(copied, Contents(attributes, items))
+        kinds.write(copied, Contents(attributes, list(map(self.copy, items))))
         return copied
-
-    def copy_id(self, key: Any) -> Any:
-        """A dict may be keyed by the ids of parameters or modules."""
-        is_id = type(key) is int and key in self.search.objects
-        return id(self.copy(self.search.objects[key])) if is_id else key
 
     def copy_function(self, function: types.FunctionType) -> Any:
         own = set(map(id, kinds.own_cells(function).values()))

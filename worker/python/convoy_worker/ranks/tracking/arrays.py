@@ -2,6 +2,7 @@
 list of its outputs, so those are joined into one vector for each type.
 """
 
+import functools
 import math
 import sys
 from collections.abc import Iterable
@@ -12,7 +13,7 @@ from torch import Tensor
 
 from convoy_worker.ranks.private_parts import LARGE_BYTES
 from convoy_worker.ranks.tracking.kinds import is_dense
-from convoy_worker.tensors.packing import Tensors
+from convoy_worker.tensors.packing import Tensors, storage_address
 
 # Starts the names of the vectors of single numbers, which may be wall-clock times.
 SCALARS = "scalars"
@@ -60,6 +61,31 @@ class MemoryOwners:
         tensors = [*filter(is_dense, members), *filter(torch.is_tensor, originals)]
         tensors.reverse()
         self.by_address = dict(zip(map(Tensor.data_ptr, tensors), tensors, strict=True))
+        # Whether a slice was stored on its own, because its base was added only after it.
+        self.has_missed_slice = False
+
+    @functools.cached_property
+    def by_storage(self) -> dict[int | None, Tensor]:
+        """The largest tensor in each storage."""
+        tensors = sorted(self.by_address.values(), key=Tensor.numel)
+        return {storage_address(tensor): tensor for tensor in tensors}
+
+    def add(self, tensor: Tensor) -> None:
+        """Makes a new tensor the base of its slices."""
+        known = self.by_storage.setdefault(storage_address(tensor), tensor)
+        if tensor.numel() > known.numel():
+            self.by_storage[storage_address(tensor)] = tensor
+            self.has_missed_slice |= contains(tensor, known)
+
+    def base_of(self, tensor: Tensor) -> Tensor | None:
+        """Another tensor of which the new `tensor` is a view."""
+        if not tensor.numel():
+            return None
+        owner = self.by_address.get(tensor.data_ptr())
+        if owner is not None and owner.dtype == tensor.dtype:
+            return owner
+        base = self.by_storage.get(storage_address(tensor), tensor)
+        return base if base is not tensor and contains(base, tensor) else None
 
     def other_owner(self, array: Any) -> Tensor | None:
         """The owner of the memory, unless that is `array` itself, or differs in its layout."""
@@ -71,6 +97,14 @@ class MemoryOwners:
             if owner is not array and array.numel() and has_same_layout(owner, array)
             else None
         )
+
+
+def contains(base: Tensor, part: Tensor) -> bool:
+    """Both are in the same storage."""
+    start = part.storage_offset() - base.storage_offset()
+    dimensions = zip(part.shape, part.stride(), strict=True)
+    last = start + sum((size - 1) * stride for size, stride in dimensions)
+    return base.dtype == part.dtype and base.is_contiguous() and 0 <= start <= last < base.numel()
 
 
 def has_same_layout(first: Tensor, second: Tensor) -> bool:

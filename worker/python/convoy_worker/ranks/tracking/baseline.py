@@ -173,8 +173,16 @@ class Baseline:
             self.holders[path] = []
             if isinstance(value, nn.Parameter):
                 return self.visit(f"{path}.__dict__", TensorAttributes(value), Kind.HOLDER, holder)
+        children = kinds.children_of(value, kind)
+        if issubclass(type(value), set | frozenset):
+            # Its order differs between ranks, so it can't give paths to its members. Those that get
+            # no path elsewhere must not change.
+            members = tuple(child for _, child in children if kind_of(child) is not Kind.VALUE)
+            if members:
+                self.add_opaque(f"{path}[...]", members)
+            return []
         entries = []
-        for suffix, child in kinds.children_of(value, kind):
+        for suffix, child in children:
             if path + suffix not in self.ignored:
                 entries.append((SUBMODULE.sub(r".\1", path + suffix), child, holder))
         return entries

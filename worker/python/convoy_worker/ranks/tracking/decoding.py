@@ -124,8 +124,9 @@ class ObjectDecoder:
         device = "cpu" if is_cpu else self.device
         return torch.empty_strided(shape, strides, dtype=self.decode(dtype), device=device)
 
-    def decode_view(self, base: Any, shape: list[int], strides: list[int]) -> Any:
-        return self.decode(base).detach().as_strided(shape, strides)
+    def decode_view(self, base: Any, shape: list[int], strides: list[int], offset: int) -> Any:
+        tensor = self.decode(base).detach()
+        return tensor.as_strided(shape, strides, tensor.storage_offset() + offset)
 
     def decode_alias(self, first: Any) -> Any:
         return self.decode(first).detach()

@@ -43,10 +43,10 @@ class Unstorable(Exception):
 
 
 class ObjectEncoder:
-    def __init__(self, baseline: Baseline, members: list[Tensor]) -> None:
+    def __init__(self, baseline: Baseline, members: list[Tensor], owners: MemoryOwners) -> None:
         """`members` are the model's present parameters and buffers, whose data is saved already."""
         self.baseline = baseline
-        self.owners = MemoryOwners(baseline.arrays.values(), members)
+        self.owners = owners
         self.member_ids = set(map(id, members))
         self.arrays = ArrayWriter()
         # The new objects, and the position of each among them by its id.
@@ -63,6 +63,8 @@ class ObjectEncoder:
         self.dropped_logs = 0
 
     def encode(self, value: Any) -> Any:
+        if kinds.is_id(value, self.baseline.paths):
+            return ["id", self.baseline.paths[value]]
         if type(value) in JSON_TYPES:
             return value
         if id(value) in self.numbers:
@@ -162,17 +164,11 @@ class ObjectEncoder:
         has_hooks = (
             id(container) in self.baseline.hook_dicts or id(container) in self.new_hook_dicts
         )
-        encode_key = self.encode_hook_key if has_hooks else self.encode_key
+        encode_key = self.encode_hook_key if has_hooks else self.encode
         encoded = []
         for key, value in zip(items[::2], items[1::2], strict=True):
             encoded += [encode_key(key), self.encode(value)]
         return encoded
-
-    def encode_key(self, key: Any) -> Any:
-        # A dict may be keyed by the ids of parameters, which are other numbers on another rank.
-        if type(key) is int and key in self.baseline.paths:
-            return ["id", self.baseline.paths[key]]
-        return self.encode(key)
 
     def encode_hook_key(self, key: int) -> list[Any]:
         return ["hook", self.hook_numbers.setdefault(key, len(self.hook_numbers))]
@@ -203,13 +199,14 @@ class ObjectEncoder:
             strides = torch.empty_like(tensor, device="meta").stride()
             return ["empty", self.encode(tensor.dtype), tensor.shape, strides, tensor.is_cpu]
         # The result of `weight.detach()` follows the later changes of the weight.
-        address = tensor.data_ptr()
-        base = self.owners.by_address.get(address)
-        if base is not None and tensor.numel() and base.dtype == tensor.dtype:
-            return ["view", self.encode(base), tensor.shape, tensor.stride()]
-        first = self.new_by_address.setdefault(address, tensor)
+        base = self.owners.base_of(tensor)
+        if base is not None:
+            offset = (tensor.data_ptr() - base.data_ptr()) // tensor.itemsize
+            return ["view", self.encode(base), tensor.shape, tensor.stride(), offset]
+        first = self.new_by_address.setdefault(tensor.data_ptr(), tensor)
         if first is not tensor and tensor.numel() and has_same_layout(first, tensor):
             return ["alias", self.encode(first)]
+        self.owners.add(tensor)
         return ["stored", self.arrays.add(tensor)]
 
     def encode_generator(self, generator: Any) -> list[Any]:

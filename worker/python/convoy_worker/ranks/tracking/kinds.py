@@ -13,7 +13,7 @@ import random
 import types
 import typing
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from itertools import chain
 from pathlib import PurePath
 from typing import Any, NamedTuple, TypeVar
@@ -88,6 +88,8 @@ HEAP_TYPE = 1 << 9
 IMMUTABLE_OR_UNINSTANTIABLE = 1 << 8 | 1 << 7
 # A container with more items is taken for data, such as a list of files, and is not searched.
 MAX_ITEMS = 4096
+# Python allocates its small objects above this address. A smaller number may well be a counter.
+MIN_ID = 1 << 36
 
 Result = TypeVar("Result")
 
@@ -128,7 +130,10 @@ def kind_of_class(cls: Any) -> Kind:
     return Kind.HOLDER if native_base(cls) and not is_library_iterator else Kind.OPAQUE
 
 
-def is_constant(cls: type) -> bool:
+def is_constant(cls: Any) -> bool:
+    # The older class of this name is in `torch.cuda`, whose other objects are harmless.
+    if issubclass(cls, torch.amp.GradScaler):
+        return False
     if is_harmless(cls) or cls is object or issubclass(cls, CONSTANT_TYPES):
         return True
     return has_base(cls, PREPROCESSOR_CLASSES) or is_from(cls, CONSTANT_PACKAGES)
@@ -160,6 +165,11 @@ def is_dense(array: Any) -> bool:
         return False
     is_special = array.is_meta or array.is_nested or array.is_quantized
     return array.layout is torch.strided and not is_special
+
+
+def is_id(value: Any, ids: Container[int]) -> bool:
+    """A script may keep the ids of parameters or modules, which differ on each rank."""
+    return type(value) is int and value >= MIN_ID and value in ids
 
 
 def is_log(value: Any) -> bool:

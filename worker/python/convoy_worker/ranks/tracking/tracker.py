@@ -125,7 +125,13 @@ class Tracker:
     def describe(self, members: list[Tensor]) -> dict[str, Any]:
         """`members` are the model's present parameters and buffers."""
         self.refuse_unsaved_changes()
-        encoder = ObjectEncoder(self.baseline, members)
+        owners = MemoryOwners(self.baseline.arrays.values(), members)
+        described = self.describe_with(ObjectEncoder(self.baseline, members, owners))
+        if owners.has_missed_slice:
+            return self.describe_with(ObjectEncoder(self.baseline, members, owners))
+        return described
+
+    def describe_with(self, encoder: ObjectEncoder) -> dict[str, Any]:
         encoder.external = {id(group): name for name, group in self.groups().items()}
         changes = {}
         for node in self.baseline.touched_nodes():
