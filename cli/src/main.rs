@@ -14,6 +14,7 @@ mod loss_files;
 mod metric_rows;
 mod not_found;
 mod output_files;
+mod own_program;
 mod ranking;
 mod replay_worker;
 mod rest_of_script;

@@ -1,6 +1,7 @@
 //! What the commands share about the *rest of the script*: the code after a Trainer's `fit()` or
 //! `train()`, which `convoy finish` runs on this machine once the job has finished.
 
+use std::fs;
 use std::path::{Path, PathBuf, absolute};
 
 use anyhow::Context;
@@ -58,7 +59,13 @@ impl KeptFiles {
         self.folder.join(RECORD_FOLDER).join("model.safetensors")
     }
 
-    /// An empty file that exists once the script has run to its end.
+    /// The contents of files that the script has emptied or deleted before its training call, until
+    /// it has put them back.
+    pub(crate) fn backup_folder(&self) -> PathBuf {
+        self.folder.join(RECORD_FOLDER).join("backups")
+    }
+
+    /// An empty file that exists if the script has run to its end when it was last started.
     pub(crate) fn success_marker(&self) -> PathBuf {
         self.folder.join(RECORD_FOLDER).join("succeeded")
     }
@@ -103,9 +110,25 @@ fn command(job: &str, work_dir: Option<&Path>) -> String {
 
 /// Says that the rest of the script is still to be run.
 pub(crate) fn pending_note(job: &str, work_dir: Option<&Path>) -> Diagnostic {
-    let headline = format!("the rest of the script of job {job}, after training, has not run here");
-    Diagnostic::note(printable(&headline)).hint(format!(
+    let headline =
+        format!("the rest of the script of job {job}, after training, has not completed here");
+    Diagnostic::note(printable(&headline)).hint(pending_hint(job, work_dir))
+}
+
+pub(crate) fn pending_hint(job: &str, work_dir: Option<&Path>) -> String {
+    format!(
         "once the job has finished, `{}` runs it on this machine, and writes the Trainer's files",
         command(job, work_dir)
-    ))
+    )
+}
+
+/// The [`KeptFiles`] below the working directory of all cluster jobs with this id.
+pub(crate) fn cluster_job_folders(job: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(Path::new(DEFAULT_WORK_DIR).join(CLUSTER_JOBS_FOLDER));
+    let is_of_job = |entry: &fs::DirEntry| {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        name.rsplit_once('-').is_some_and(|(id, _)| id == job)
+    };
+    let entries = entries.into_iter().flatten().flatten();
+    Vec::from_iter(entries.filter(is_of_job).map(|entry| entry.path()))
 }

@@ -28,6 +28,12 @@ pub(crate) struct TrustFlag {
     trust: bool,
 }
 
+impl TrustFlag {
+    pub(crate) fn is_set(self) -> bool {
+        self.trust
+    }
+}
+
 /// Whether the author of a job or model is trusted.
 #[derive(Debug)]
 pub(crate) enum Author {

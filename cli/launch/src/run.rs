@@ -141,13 +141,12 @@ fn end_finished_run(
     // The nodes of another rendezvous don't meet now, so they can't choose one among them.
     let is_only_node = options.workers.is_some() || launch.slurm.is_some();
     if let Some(job) = summary.job
-        && is_only_node
         && has_rest_of_script(&file.spec)
         && crate::archive::contains(&options.work_dir, &job)
     {
         end.rest_of_script = Some(RestOfScript {
             job,
-            is_interrupted: false,
+            may_start: is_only_node,
         });
     }
     Ok(end)

@@ -5,17 +5,19 @@ mod format;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context;
 use convoy_checkpoint::{Digest, MANIFEST_FILE};
 use convoy_common::ids::JobId;
 use convoy_common::metrics::NO_LOSS;
 use convoy_files::FileError;
 use convoy_proto::v1;
-use convoy_status::Job;
+use convoy_status::{Evaluation, Job};
 use convoy_wire::not_finite::parse_not_finite_step;
 
 use crate::goodput::goodput;
+use crate::result_file;
 
-pub use format::{Outcome, RunSummary, SUMMARY_FORMAT, SkippedSteps};
+pub use format::{Outcome, RestOutcome, RunSummary, SUMMARY_FORMAT, SkippedSteps};
 
 /// The largest file that may be a summary. It allows for the maximum number of workers with the
 /// longest log paths.
@@ -32,7 +34,11 @@ pub fn summarise(
     let progress = view.progress.clone().unwrap_or_default();
     let checkpoint = view.checkpoints.last();
     let status = Job::from(view.clone());
-    let evaluation = status.evaluations.last();
+    // The loop of a Trainer may end an epoch without a validation.
+    let last = status.evaluations.last();
+    let measured = status.evaluations.iter().rfind(|entry| entry.samples > 0);
+    let evaluation = measured.or(last);
+    let earlier = measured.filter(|_| last.is_some_and(|last| last.samples == 0));
     // A checkpoint can be newer than the progress, which is only reported periodically.
     let (checkpoint_step, epochs) =
         checkpoint.map_or((0, 0), |checkpoint| (checkpoint.step, checkpoint.epoch));
@@ -41,10 +47,8 @@ pub fn summarise(
         .map_or(0, |position| position.step)
         .max(checkpoint_step);
     let best_checkpoint = view.checkpoints.iter().find(|entry| entry.best);
-    let mut workers: Vec<_> = view.workers.iter().collect();
-    workers.sort_by_key(|worker| worker.worker_id);
     // Count only workers that have data shards; the others were lost, have left, or are spares.
-    let members = workers.iter().filter(|worker| !worker.shards.is_empty());
+    let members = view.workers.iter().filter(|it| !it.shards.is_empty());
     let not_finite_steps = view.not_finite_steps.iter().cloned();
     RunSummary {
         format: SUMMARY_FORMAT,
@@ -53,6 +57,7 @@ pub fn summarise(
         reason,
         diagnostic: None,
         early_stop: None,
+        rest_of_script: None,
         spot_notice: false,
         epochs: completed_epochs(steps, &progress).max(epochs),
         max_epochs: progress.epochs,
@@ -64,13 +69,14 @@ pub fn summarise(
         not_finite_steps: not_finite_steps.map(parse_not_finite_step).collect(),
         skipped_samples: status.skipped_samples.map(Into::into),
         coordinator_waits: progress.coordinator_waits,
-        test_accuracy: status.test_accuracy,
+        test_accuracy: evaluation.and_then(Evaluation::accuracy),
         test_loss: evaluation
             .map(|evaluation| evaluation.loss)
             .filter(|loss| *loss != NO_LOSS),
         metrics: evaluation
             .map(|entry| entry.metrics.clone())
             .unwrap_or_default(),
+        metrics_step: earlier.map(|entry| entry.step),
         wall_seconds: wall_time.as_secs_f64(),
         images_per_second: Some(progress.images_per_second).filter(|rate| *rate > 0.0),
         goodput: goodput(view),
@@ -83,12 +89,15 @@ pub fn summarise(
         checkpoint: checkpoint.map(manifest),
         best_checkpoint: best_checkpoint.map(manifest),
         best_not_kept: status.best_not_kept,
-        logs: workers
-            .iter()
-            .filter(|w| !w.log_path.is_empty())
-            .map(|w| PathBuf::from(&w.log_path))
-            .collect(),
+        logs: log_paths(view),
     }
+}
+
+fn log_paths(view: &v1::JobView) -> Vec<PathBuf> {
+    let mut workers = Vec::from_iter(&view.workers);
+    workers.retain(|worker| !worker.log_path.is_empty());
+    workers.sort_by_key(|worker| worker.worker_id);
+    Vec::from_iter(workers.iter().map(|worker| PathBuf::from(&worker.log_path)))
 }
 
 fn manifest(checkpoint: &v1::Manifest) -> PathBuf {
@@ -123,17 +132,33 @@ pub fn remove_stale_summary(file: &Path) -> Result<(), FileError> {
     let Some(file) = convoy_files::replaced_file(file)? else {
         return Ok(());
     };
-    if !is_summary(&file) {
+    if read(&file).is_none() {
         return Ok(());
     }
     std::fs::remove_file(&file).map_err(|source| FileError::new("remove", &file, source))
 }
 
-fn is_summary(file: &Path) -> bool {
-    let is_small = std::fs::metadata(file)
-        .is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MAX_SUMMARY_BYTES);
-    let read = || serde_json::from_slice::<RunSummary>(&std::fs::read(file).ok()?).ok();
-    is_small && read().is_some()
+/// Returns the summary in `file`, if it is that of `job` and can be replaced, unlike a stream.
+#[must_use]
+pub fn read_for_update(file: &Path, job: &JobId) -> Option<RunSummary> {
+    let file = convoy_files::replaced_file(file).ok()??;
+    read(&file).filter(|summary| summary.job.as_ref() == Some(job))
+}
+
+/// Sets `rest_of_script` in the summary of `job`. Fails, and changes nothing, for any other file.
+pub fn record_rest(file: &Path, job: &JobId, outcome: RestOutcome) -> anyhow::Result<()> {
+    let mut summary = read_for_update(file, job)
+        .with_context(|| format!("{file:?} is not the summary of job {job}"))?;
+    summary.rest_of_script = Some(outcome);
+    result_file::write(file, &summary)
+}
+
+fn read(file: &Path) -> Option<RunSummary> {
+    let metadata = std::fs::metadata(file).ok()?;
+    if !metadata.is_file() || metadata.len() > MAX_SUMMARY_BYTES {
+        return None;
+    }
+    serde_json::from_slice(&std::fs::read(file).ok()?).ok()
 }
 
 #[cfg(test)]

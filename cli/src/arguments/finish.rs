@@ -26,6 +26,9 @@ pub(crate) struct FinishArguments {
     /// The folder against which the spec's relative paths are resolved on this machine.
     #[arg(long, value_name = "DIR")]
     pub(crate) spec_folder: Option<PathBuf>,
+    /// Record the outcome in this file, which `convoy run --summary` has written.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) summary: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) trust: TrustFlag,
     #[command(flatten)]

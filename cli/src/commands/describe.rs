@@ -75,7 +75,11 @@ pub(crate) fn describe(arguments: &DescribeArguments) -> anyhow::Result<ExitCode
     let read = async |job: &LocatedJob| {
         let spec = notes::read_spec(job).await;
         let early_stop = convoy_cli::early_stop::reason(&job.view, spec.as_ref());
-        Ok((job.view.clone(), notes::read(job, spec).await, early_stop))
+        Ok((
+            job.view.clone(),
+            notes::read(job, &arguments.job, spec).await,
+            early_stop,
+        ))
     };
     let (view, notes, early_stop) = block_on(arguments.locator.with_source(&arguments.job, read))?;
     let mut job = Job::from(view);

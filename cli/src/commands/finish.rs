@@ -5,6 +5,7 @@
 //! The script runs in the user's own folder, and so writes its files where `python train.py` would.
 //! Its reads there are redirected to the job's pinned code.
 
+mod attempt;
 mod job_result;
 mod script_folder;
 mod written_files;
@@ -17,8 +18,9 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, bail};
 use convoy_cli::failure::{EXIT_FAILURE, diagnose, emit};
 use convoy_cli::formatting::printable;
+use convoy_cli::summary::{self, RestOutcome};
 use convoy_cli::{Interrupt, Interrupts};
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::spec::JobSpec;
 use convoy_launch::run::has_rest_of_script;
 use convoy_output::eprint_line;
@@ -26,15 +28,16 @@ use convoy_process::{PARENT_PID_FLAG, Signal};
 use convoy_proto::v1;
 use convoy_session::OUTPUT_VARIABLE;
 use convoy_setup::commands::shell_quote;
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::NamedTempFile;
 
 use super::block_on;
 use crate::arguments::FinishArguments;
 use crate::job_locator::LocatedJob;
 use crate::replay_worker::{LocalInputs, ReplayFlags};
-use crate::rest_of_script::{KeptFiles, RECORD_FOLDER};
+use crate::rest_of_script::KeptFiles;
 use crate::script_check::has_gpu;
 use crate::trust::Author;
+use attempt::Attempt;
 use script_folder::ScriptFolder;
 use written_files::WriteLog;
 
@@ -65,7 +68,18 @@ pub(crate) fn finish(arguments: &FinishArguments) -> anyhow::Result<ExitCode> {
         let finished = finish_job(job, spec, arguments).await;
         finished.map_err(|error| diagnose(&error).hint(retry_hint()).into())
     };
-    block_on(arguments.locator.with_job(&arguments.job, finish))
+    let result = block_on(arguments.locator.with_job(&arguments.job, finish));
+    let outcome = match &result {
+        Ok(code) if *code == ExitCode::SUCCESS => RestOutcome::Succeeded,
+        Ok(_) | Err(_) => RestOutcome::Failed,
+    };
+    if let Some(file) = &arguments.summary
+        && let Err(error) = summary::record_rest(file, &arguments.job, outcome)
+    {
+        let warning = diagnose(&error).context("--summary was not updated");
+        emit(&warning.with_severity(Severity::Warning));
+    }
+    result
 }
 
 async fn finish_job(
@@ -86,17 +100,18 @@ async fn finish_job(
 
     // From here on, an interrupt lets this process delete its large temporary files.
     let mut interrupts = Interrupts::listen()?;
-    let temporary = temporary_folder(&kept)?;
-    let returned_weights = temporary.path().join("returned.safetensors");
+    let attempt = Attempt::begin(&job.id, &kept)?;
+    let returned_weights = attempt.folder().join("returned.safetensors");
     let result_file = tokio::select! {
-        file = job_result::write(job, &spec, temporary.path(), &returned_weights) => file?,
+        file = job_result::write(job, &spec, &kept, attempt.folder(), &returned_weights) => file?,
         interrupt = interrupts.next() => return Ok(report(job, arguments, Ending::Interrupted(interrupt))),
     };
     command.env(OUTPUT_VARIABLE, &kept.folder);
     command.args(["finish", "--result-file"]).arg(result_file);
     command.args(on_gpu.then_some("--gpu"));
     let _spec_file = add_spec(&mut command, &spec)?;
-    let log = WriteLog::start(temporary.path(), &mut command);
+    let log = WriteLog::start(attempt.folder(), &mut command);
+    attempt::forget_success(&kept)?;
 
     // The Python client looks for the start of this line.
     eprint_line(format_args!(
@@ -109,9 +124,11 @@ async fn finish_job(
     // Keep the files after a failure too: they may be the results of a long test.
     let keep = || {
         keep_returned_weights(&returned_weights, &kept, has_succeeded)?;
-        log.read()?.keep(job, &spec, &folder, &kept)
+        log.read()?
+            .keep(job, &spec, &folder, &kept, attempt.first_began)
     };
     let copied = keep();
+    warn_about_backups(&kept);
     let code = report(job, arguments, ending);
     copied.context("the script's files are in place, but `convoy fetch` may lack some of them")?;
     if has_succeeded {
@@ -153,11 +170,14 @@ async fn read_spec(job: &LocatedJob, arguments: &FinishArguments) -> anyhow::Res
     Ok(spec)
 }
 
-/// The folder holds whole checkpoints, for which the system's temporary folder may be too small.
-fn temporary_folder(kept: &KeptFiles) -> anyhow::Result<TempDir> {
-    let parent = kept.folder.join(RECORD_FOLDER);
-    convoy_files::ensure_folder(&parent)?;
-    tempfile::tempdir_in(&parent).with_context(|| format!("cannot create a folder in {parent:?}"))
+/// Backups remain if the script was killed before its training call.
+fn warn_about_backups(kept: &KeptFiles) {
+    let folder = kept.backup_folder();
+    if folder.exists() {
+        let headline = "the script's start has overwritten or deleted files";
+        let hint = format!("run it again to put them back; their contents are in {folder:?}");
+        emit(&Diagnostic::warning(Code::INCOMPLETE_FILES, headline).hint(hint));
+    }
 }
 
 /// Passes the spec to the worker in a file that only this user can read, since the spec may have

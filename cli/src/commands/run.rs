@@ -28,9 +28,11 @@ use crate::trust::TrustFlag;
 const ID_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn run(arguments: &mut RunArguments) -> anyhow::Result<ExitCode> {
+    // An upgrade may replace the program during the training.
+    let program = crate::own_program::path();
     let end = train(arguments)?;
     if let Some(rest) = &end.rest_of_script {
-        finishing::start(rest, arguments)?;
+        finishing::start(program, rest, arguments)?;
     }
     Ok(end.code)
 }

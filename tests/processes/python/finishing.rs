@@ -2,6 +2,7 @@
 //! then returns.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 
 use harness::Site;
 use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
@@ -49,8 +50,10 @@ fn long_run_continues_the_script_once_and_only_after_the_last_epoch() {
     assert!(job.path("out/weights.pt").exists() && job.path("result.txt").exists());
     let ignored = fs::read_to_string(job.path(".convoyignore")).unwrap();
     assert_eq!(ignored, "/out\n/result.txt\n");
+    let resume = format!("{resume} --summary summary.json");
     let again = job.expect(&resume, 0, &["already finished"]);
     assert!(!again.contains(RETURNED), "{again}");
+    assert_eq!(job.bench.summary()["rest_of_script"], "succeeded");
 
     // Only the best and the last checkpoint are essential.
     fs::remove_dir_all(job.path("checkpoints/train-1/step-00000006")).unwrap();
@@ -78,15 +81,44 @@ fn long_rest_that_fails_keeps_the_model_and_runs_again_with_the_jobs_code_or_new
     ];
     job.expect(&format!("{RUN} --summary summary.json"), 1, &phrases);
     assert_eq!(job.bench.summary()["outcome"], "finished");
+    assert_eq!(job.bench.summary()["rest_of_script"], "failed");
     job.expect("describe train-1", 0, &["`convoy finish train-1`"]);
     job.expect("fetch train-1", 0, &["`convoy finish train-1`"]);
 
     job.write("train.py", &SCRIPT.replace("data/", "edited/"));
     job.write("data/interrupt", "");
     job.expect("finish train-1", 130, &[RETURNED, "checkpoints are kept"]);
-    job.expect("finish train-1 --code .", 0, &[RETURNED, "result.txt"]);
+    let corrected = "finish train-1 --code . --summary summary.json";
+    job.expect(corrected, 0, &[RETURNED, "result.txt"]);
+    assert_eq!(job.bench.summary()["rest_of_script"], "succeeded");
     let described = job.expect("describe train-1", 0, &[]);
     assert!(!described.contains("convoy finish"), "{described}");
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_rest_survives_an_upgrade_during_training_and_keeps_the_jobs_output_files() {
+    let hook = "def on_train_epoch_end(self):
+        if os.path.exists('data/upgrade'):
+            os.replace('data/upgrade', 'data/convoy')
+            Path(os.environ['CONVOY_OUTPUT_DIR'], 'result.txt').write_text('from training')";
+    let Some(job) = trainer_job(&SCRIPT.replace("# More hooks", hook)) else {
+        return;
+    };
+    let program = harness::binary("convoy");
+    for sibling in ["convoy-agent", "libconvoy_python.so"] {
+        let link = job.path("data").join(sibling);
+        symlink(program.with_file_name(sibling), link).unwrap();
+    }
+    fs::copy(&program, job.path("data/convoy")).unwrap();
+    symlink(&program, job.path("data/upgrade")).unwrap();
+    job.run_python(&format!(
+        "import os; os.execv('data/convoy', 'convoy {RUN} --set python.form=step'.split())"
+    ));
+    assert!(!job.path("data/upgrade").exists());
+    let read = |file| fs::read_to_string(job.path(file)).unwrap();
+    assert_eq!(read("result.txt"), "done");
+    assert_eq!(read("checkpoints/train-1/result.txt"), "from training");
 }
 
 #[test]
@@ -95,7 +127,11 @@ fn long_python_client_shows_the_output_and_the_failure_of_the_rest() {
     let Some(job) = trainer_job(SCRIPT) else {
         return;
     };
-    job.write("data/fail", "");
+    // The CLI's error then starts in the middle of a line.
+    job.append(
+        "train.py",
+        "    print('testing', end='')\n    raise SystemExit(3)\n",
+    );
     let client = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/python");
     let program = harness::binary("convoy");
     job.run_python(&format!(
@@ -104,7 +140,8 @@ import contextlib, io, os, sys, unittest
 sys.path.insert(0, '{client}')
 os.environ['PATH'] = os.path.dirname({program:?}) + os.pathsep + os.environ['PATH']
 import convoy
-failure = unittest.TestCase().assertRaisesRegex(convoy.JobFailed, 'convoy finish train-1')
+message = '(?s)train-1 finished, but .*convoy finish train-1'
+failure = unittest.TestCase().assertRaisesRegex(convoy.JobFailed, message)
 with contextlib.redirect_stdout(io.StringIO()) as printed, failure:
     convoy.run('train.toml', workers=1).wait()
 assert '{RETURNED}' in printed.getvalue(), printed.getvalue()"
@@ -173,4 +210,11 @@ fn long_submitted_script_is_finished_on_this_machine_with_the_weights_of_its_end
     );
     assert_fetched_weights_are_the_scripts(&job, "data/fetched");
     expect("fetch train-1 --last", "after 8 steps");
+
+    // The folder may be that of another cluster's job with the same id.
+    fs::write(site.laptop().join("train-1-code/train.py"), "").unwrap();
+    let refused = site.command("finish train-1").output().unwrap();
+    let text = String::from_utf8(refused.stderr).unwrap();
+    assert!(text.contains("is not the job's version"), "{text}");
+    expect("rm train-1", ".convoy/.finished/train-1-");
 }

@@ -7,15 +7,15 @@ use convoy_common::spec::{JobSpec, PythonSpec};
 
 pub struct RunEnd {
     pub code: ExitCode,
-    /// At most one node of a run gets this.
     pub rest_of_script: Option<RestOfScript>,
 }
 
 /// A finished job whose script may continue after its Trainer's call.
 pub struct RestOfScript {
     pub job: JobId,
-    /// Whether the run was asked to stop, too late to affect the job.
-    pub is_interrupted: bool,
+    /// False if the run was asked to stop, too late to affect the job, or if other nodes get this
+    /// value too.
+    pub may_start: bool,
 }
 
 impl From<ExitCode> for RunEnd {

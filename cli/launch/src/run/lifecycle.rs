@@ -87,7 +87,8 @@ pub(super) async fn run(
     // to be written.
     let is_final = match &result {
         Ok(result) if result.outcome == Outcome::Finished => {
-            writes_results && finished::record(&prepared, reporter.summary(job.clone(), result))
+            let summary = reporter.summary(job.clone(), result, Some(&prepared.setup.spec));
+            writes_results && finished::record(&prepared, summary)
         }
         Ok(result) => result.is_final(),
         Err(_) => false,
@@ -107,7 +108,9 @@ fn report(
     let (job, setup) = (prepared.job(), &prepared.setup);
     // Another task of the Slurm step prints the job's result.
     if is_slurm_task && screen.is_silent() && !result.is_node_only {
-        return Ok(reporter.silent_result(job.clone(), result)?.into());
+        return Ok(reporter
+            .silent_result(job.clone(), result, &setup.spec)?
+            .into());
     }
     let code = reporter.result(job.clone(), result, Some(&setup.spec), &setup.folder)?;
     let mut end = RunEnd::from(code);
@@ -116,9 +119,9 @@ fn report(
     {
         end.rest_of_script = Some(RestOfScript {
             job: job.clone(),
-            is_interrupted: result
+            may_start: result
                 .interrupt
-                .is_some_and(|cause| cause != Interrupt::Planned),
+                .is_none_or(|cause| cause == Interrupt::Planned),
         });
     }
     Ok(end)

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use convoy_cli::Interrupt;
 use convoy_cli::display::{summary_rows, table};
-use convoy_cli::summary::{Outcome, RunSummary};
+use convoy_cli::summary::{Outcome, RestOutcome, RunSummary};
 use convoy_cli::{early_stop, failure, not_finite, result_file, summary};
 use convoy_common::diagnostic::Severity;
 use convoy_common::ids::JobId;
@@ -16,6 +16,7 @@ use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 
+use super::ending::has_rest_of_script;
 use super::options::RunOptions;
 use super::preflight::working_directory;
 use super::run_result::RunResult;
@@ -55,17 +56,14 @@ impl<'a> Reporter<'a> {
         folder: &Path,
     ) -> anyhow::Result<ExitCode> {
         let warnings = not_finite::final_warnings(&job, &result.view, spec);
-        let mut summary = self.summary(job, result);
-        summary.early_stop = early_stop::reason(&result.view, spec);
+        let mut summary = self.summary(job, result, spec);
         let written = self.write(&summary);
         let has_failed = result.outcome == Outcome::Failed;
         if has_failed {
             // The error below the table has the hints.
             summary.reason = result.diagnostic.summary();
         }
-        let mut rows = self.rows(&summary, folder);
-        rows.extend(summary.early_stop.map(|reason| ("note", reason)));
-        print_line(table(&rows));
+        print_line(table(&self.rows(&summary, folder)));
         warnings.iter().for_each(failure::emit);
         if has_failed {
             failure::emit(&result.with_all_hints().with_severity(Severity::Error));
@@ -74,8 +72,13 @@ impl<'a> Reporter<'a> {
     }
 
     /// Only writes the result, for a Slurm task that shares its output with the printing task.
-    pub(super) fn silent_result(self, job: JobId, result: &RunResult) -> anyhow::Result<ExitCode> {
-        self.write(&self.summary(job, result))?;
+    pub(super) fn silent_result(
+        self,
+        job: JobId,
+        result: &RunResult,
+        spec: &JobSpec,
+    ) -> anyhow::Result<ExitCode> {
+        self.write(&self.summary(job, result, Some(spec)))?;
         Ok(exit_code(result, self.spot_exit_code).into())
     }
 
@@ -83,7 +86,11 @@ impl<'a> Reporter<'a> {
     pub(super) fn already_finished(self, finished: &RunSummary) -> anyhow::Result<ExitCode> {
         let folder = working_directory()?;
         let job = finished.job.as_ref().map_or("the job", JobId::as_str);
-        eprint_line(format_args!("{job} has already finished: nothing to do"));
+        let remark = match finished.rest_of_script {
+            Some(_) => "nothing to train",
+            None => "nothing to do",
+        };
+        eprint_line(format_args!("{job} has already finished: {remark}"));
         print_line(table(&self.rows(finished, &folder)));
         self.write(finished).map(|()| ExitCode::SUCCESS)
     }
@@ -103,12 +110,20 @@ impl<'a> Reporter<'a> {
         error
     }
 
-    pub(super) fn summary(self, job: JobId, result: &RunResult) -> RunSummary {
+    pub(super) fn summary(
+        self,
+        job: JobId,
+        result: &RunResult,
+        spec: Option<&JobSpec>,
+    ) -> RunSummary {
         let text = result.diagnostic.to_string();
         let message = text.lines().next().unwrap_or_default().to_owned();
         let elapsed = self.started.elapsed();
         let is_finished = result.outcome == Outcome::Finished;
+        let has_rest = is_finished && spec.is_some_and(has_rest_of_script);
         RunSummary {
+            early_stop: early_stop::reason(&result.view, spec),
+            rest_of_script: has_rest.then_some(RestOutcome::Pending),
             diagnostic: (!is_finished).then(|| result.with_all_hints().into()),
             audit: result.audit.clone(),
             spot_notice: result.is_spot_notice,
@@ -122,6 +137,7 @@ impl<'a> Reporter<'a> {
         if !self.is_verbose && summary.outcome != Outcome::Failed {
             rows.retain(|(name, _)| *name != "logs");
         }
+        rows.extend(summary.early_stop.clone().map(|reason| ("note", reason)));
         rows
     }
 

@@ -130,7 +130,14 @@ fn metrics(summary: &RunSummary) -> Option<String> {
         .filter_map(|(name, value)| Some((name, value?)));
     let custom = summary.metrics.iter();
     let custom = custom.map(|(name, value)| (name.as_str(), value.unwrap_or(f64::NAN)));
-    Some(metrics::format_metrics(standard.chain(custom))).filter(|text| !text.is_empty())
+    let mut text = metrics::format_metrics(standard.chain(custom));
+    if text.is_empty() {
+        return None;
+    }
+    if let Some(step) = summary.metrics_step {
+        text += &format!(" (after step {})", formatting::grouped(step));
+    }
+    Some(text)
 }
 
 fn epochs(summary: &RunSummary) -> String {
@@ -183,6 +190,7 @@ mod tests {
 
     #[test]
     fn table_omits_missing_values() {
+        let log = |worker: u32| PathBuf::from(format!("/jobs/ada/logs/worker-{worker}.log"));
         let summary = RunSummary {
             format: SUMMARY_FORMAT,
             job: Some(JobId::try_from("fashion-1".to_owned()).unwrap()),
@@ -190,6 +198,8 @@ mod tests {
             reason: "worker 1 ended: killed by signal 9 (SIGKILL)".to_owned(),
             diagnostic: None,
             early_stop: None,
+            rest_of_script: None,
+            metrics_step: Some(936),
             spot_notice: false,
             epochs: 1,
             max_epochs: 3,
@@ -202,7 +212,7 @@ mod tests {
             skipped_samples: None,
             coordinator_waits: 0,
             test_accuracy: Some(0.8731),
-            test_loss: Some(0.25),
+            test_loss: None,
             metrics: [("f1".to_owned(), Some(0.81234))].into(),
             wall_seconds: 65.2,
             images_per_second: Some(5119.7),
@@ -219,10 +229,7 @@ mod tests {
             checkpoint: None,
             best_checkpoint: None,
             best_not_kept: None,
-            logs: vec![
-                PathBuf::from("/jobs/ada/logs/worker-0.log"),
-                PathBuf::from("/jobs/ada/logs/worker-1.log"),
-            ],
+            logs: vec![log(0), log(1)],
         };
         let expected = "\
 ┌───────────────┬──────────────────────────────────────────────┐
@@ -232,7 +239,7 @@ mod tests {
 │ epochs        ┆ 1                                            │
 │ steps         ┆ 1,404                                        │
 │ skipped steps ┆ 1,000: 401, 402, 403, 404, 405, ...          │
-│ test metrics  ┆ accuracy 87.31%, loss 0.2500, f1 0.8123      │
+│ test metrics  ┆ accuracy 87.31%, f1 0.8123 (after step 936)  │
 │ wall time     ┆ 1 min 05 s                                   │
 │ speed         ┆ 5,120 samples/s                              │
 │ goodput       ┆ 97.5% of 1 min 00 s: steps 97.5%             │

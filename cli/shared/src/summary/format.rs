@@ -28,6 +28,10 @@ pub struct RunSummary {
     /// Why a finished job ended before its last step: `training.patience`, or its script.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub early_stop: Option<String>,
+    /// Only for a finished job whose script continues after its Trainer's call. `outcome` is about
+    /// the training alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rest_of_script: Option<RestOutcome>,
     /// Whether a spot notice, on any of its nodes, stopped the run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spot_notice: bool,
@@ -58,6 +62,9 @@ pub struct RunSummary {
     /// The network's own metrics on the test split, with the final weights; null if not a number.
     #[serde(default)]
     pub metrics: BTreeMap<String, Option<f64>>,
+    /// Set if the last epoch had no validation. The test metrics are then from after this step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics_step: Option<u64>,
     /// Seconds from the start of the command to the end of the job.
     pub wall_seconds: f64,
     /// Training images per second over all workers, without evaluation and checkpoints.
@@ -112,6 +119,17 @@ pub enum Outcome {
     Interrupted,
 }
 
+/// How far the code after a Trainer's call has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestOutcome {
+    /// It has not ended, or is left to another node or command.
+    Pending,
+    Succeeded,
+    /// It has failed, or was interrupted.
+    Failed,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -124,6 +142,8 @@ mod tests {
             reason: "interrupted from the keyboard".to_owned(),
             diagnostic: None,
             early_stop: None,
+            rest_of_script: None,
+            metrics_step: None,
             spot_notice: false,
             epochs: 3,
             max_epochs: 5,

@@ -6,7 +6,6 @@ use std::os::fd::AsRawFd;
 use convoy_common::goodput::Goodput;
 
 use super::*;
-use crate::result_file;
 
 fn job() -> JobId {
     JobId::try_from("fashion-1".to_owned()).unwrap()
@@ -69,6 +68,8 @@ fn finished_run_is_summarised_from_its_last_view() {
     );
     let expected = RunSummary {
         early_stop: None,
+        rest_of_script: None,
+        metrics_step: None,
         format: SUMMARY_FORMAT,
         job: Some(job()),
         outcome: Outcome::Finished,
@@ -238,4 +239,39 @@ fn short_last_epoch_does_not_make_the_others_seem_shorter() {
     };
     assert_eq!(completed_epochs(900, &progress), 0);
     assert_eq!(completed_epochs(2_100, &progress), 3);
+}
+
+fn summary_from(view: &v1::JobView) -> RunSummary {
+    let (outcome, time) = (Outcome::Finished, Duration::ZERO);
+    summarise(Some(job()), outcome, String::new(), view, time)
+}
+
+#[test]
+fn metrics_are_those_of_the_last_validation_and_name_its_step() {
+    let mut view = finished_view();
+    view.evaluations.push(v1::Evaluation {
+        step: 1_000,
+        loss: NO_LOSS,
+        ..Default::default()
+    });
+    let summary = summary_from(&view);
+    assert_eq!(summary.test_accuracy, Some(0.9134));
+    assert_eq!(summary.test_loss, Some(0.25));
+    assert_eq!(summary.metrics_step, Some(938));
+}
+
+#[test]
+fn rest_of_a_script_is_recorded_only_in_the_summary_of_its_job() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("summary.json");
+    std::fs::write(&file, "notes").unwrap();
+    record_rest(&file, &job(), RestOutcome::Failed).unwrap_err();
+    assert_eq!(std::fs::read(&file).unwrap(), b"notes");
+
+    result_file::write(&file, &summary_from(&finished_view())).unwrap();
+    let other_job = JobId::try_from("fashion-2".to_owned()).unwrap();
+    record_rest(&file, &other_job, RestOutcome::Succeeded).unwrap_err();
+    record_rest(&file, &job(), RestOutcome::Failed).unwrap();
+    let recorded = read(&file).unwrap().rest_of_script;
+    assert_eq!(recorded, Some(RestOutcome::Failed));
 }

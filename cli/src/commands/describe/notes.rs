@@ -11,7 +11,7 @@ use convoy_setup::commands::shell_quote;
 
 use super::reason::hint_line;
 use crate::job_code;
-use crate::job_locator::LocatedJob;
+use crate::job_locator::{JobSource, LocatedJob};
 use crate::rest_of_script::{KeptFiles, pending_note};
 
 /// Returns `None` if the spec can't be read: the rest of the description does not need it.
@@ -20,9 +20,13 @@ pub(super) async fn read_spec(job: &LocatedJob) -> Option<JobSpec> {
     JobSpec::from_masked_json(&submitted.spec_json).ok()
 }
 
-pub(super) async fn read(job: &LocatedJob, spec: Option<JobSpec>) -> Vec<String> {
+pub(super) async fn read(
+    job: &LocatedJob,
+    source: &JobSource,
+    spec: Option<JobSpec>,
+) -> Vec<String> {
     let mut lines = match spec {
-        Some(spec) => from_spec(job, spec).await,
+        Some(spec) => from_spec(job, source, spec).await,
         None => Vec::new(),
     };
     let warnings = not_finite::diagnostics(&job.id, &job.view.not_finite_steps);
@@ -30,7 +34,7 @@ pub(super) async fn read(job: &LocatedJob, spec: Option<JobSpec>) -> Vec<String>
     lines
 }
 
-async fn from_spec(job: &LocatedJob, spec: JobSpec) -> Vec<String> {
+async fn from_spec(job: &LocatedJob, source: &JobSource, spec: JobSpec) -> Vec<String> {
     match spec.kind() {
         JobKind::Training => {
             let history = job_code::history_lines(&job.view, spec.fork.as_ref());
@@ -38,7 +42,9 @@ async fn from_spec(job: &LocatedJob, spec: JobSpec) -> Vec<String> {
             let history = history.into_iter().map(|line| format!("code {line}"));
             let hints = hints.iter().map(|hint| hint_line(hint));
             let mut lines = Vec::from_iter(history.chain(hints));
-            if let Ok(Some(kept)) = KeptFiles::find(job, &spec).await
+            // `convoy finish` can't read a job from a bucket.
+            if let JobSource::Id(_) = source
+                && let Ok(Some(kept)) = KeptFiles::find(job, &spec).await
                 && !kept.has_succeeded()
             {
                 lines.push(pending_note(job.id.as_str(), job.work_dir.as_deref()).render());

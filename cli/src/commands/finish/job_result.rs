@@ -17,12 +17,17 @@ use crate::job_locator::LocatedJob;
 use crate::metric_rows::RowReader;
 use crate::output_files::Listing;
 use crate::replay_worker::write_state;
+use crate::rest_of_script::KeptFiles;
+
+/// Among the job's output files: those that the script has deleted before its training call.
+const DELETED_FOLDER: &str = "deleted-by-script";
 
 /// Writes the result into `folder`, and returns the path of its JSON file. `returned_weights` is
 /// where the script saves the weights with which its Trainer returns, if no checkpoint has them.
 pub(super) async fn write(
     job: &LocatedJob,
     spec: &JobSpec,
+    kept: &KeptFiles,
     folder: &Path,
     returned_weights: &Path,
 ) -> anyhow::Result<PathBuf> {
@@ -48,6 +53,8 @@ pub(super) async fn write(
         "evaluations": evaluations(job).await?,
         "rows": RowReader::default().read(job, false).await?,
         "returned_weights": returned_weights,
+        "backup_folder": kept.backup_folder(),
+        "deleted_folder": kept.folder.join(DELETED_FOLDER),
     });
     let file = folder.join("result.json");
     convoy_files::replace(&file, |out| Ok(serde_json::to_writer(out, &result)?))?;

@@ -4,14 +4,19 @@
 //! would be lost.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
+use convoy_cli::formatting::printable;
 use convoy_cli::inputs::{TemporaryCode, code_files};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::JobSpec;
 use convoy_inputs::{MAX_CODE_BYTES, PinnedFiles, write_code_file};
+use convoy_setup::commands::shell_quote;
 
+use super::written_files::is_module;
 use crate::job_locator::LocatedJob;
 use crate::replay_worker::LocalInputs;
 
@@ -67,14 +72,23 @@ impl ScriptFolder {
     }
 }
 
-/// Writes those of the job's files that `folder` lacks.
+/// Writes those of the job's files that `folder` lacks. Fails if it has other code, as from another
+/// cluster's job with the same id.
 fn write_code(files: &PinnedFiles, folder: &Path) -> anyhow::Result<()> {
     for (_, entry) in files.list().entries() {
         let path = folder.join(entry.name);
-        if entry.kind.content().is_some() && !path.exists() {
-            let written = files.read(entry.name, MAX_CODE_BYTES);
-            let written = written.and_then(|bytes| write_code_file(&path, &bytes));
-            written.with_context(|| format!("cannot write {path:?}"))?;
+        if entry.kind.content().is_none() {
+            continue;
+        }
+        let bytes = files.read(entry.name, MAX_CODE_BYTES);
+        let bytes = bytes.with_context(|| format!("cannot read the job's {:?}", entry.name))?;
+        if !path.exists() {
+            write_code_file(&path, &bytes).with_context(|| format!("cannot write {path:?}"))?;
+        } else if is_module(&path) && fs::read(&path).ok() != Some(bytes) {
+            let headline = format!("{path:?} is not the job's version of that file");
+            let folder = printable(&shell_quote(&folder.to_string_lossy()));
+            let hint = format!("move that folder away, or run it as it is with --code {folder}");
+            bail!(Diagnostic::error(Code::CHANGED_CODE, headline).hint(hint));
         }
     }
     Ok(())

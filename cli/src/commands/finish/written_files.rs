@@ -16,10 +16,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use convoy_cleanup::names::{COORDINATOR_FOLDER, is_copied_by_drains};
-use convoy_cli::failure::emit;
+use convoy_cli::failure::{diagnose, emit};
 use convoy_cli::formatting::{count, printable};
 use convoy_cli::inputs::code_files;
-use convoy_common::diagnostic::Diagnostic;
+use convoy_common::diagnostic::{Diagnostic, Severity};
 use convoy_common::spec::JobSpec;
 use convoy_common::units::short_list;
 use convoy_output::eprint_line;
@@ -105,6 +105,7 @@ impl WrittenFiles {
         spec: &JobSpec,
         folder: &ScriptFolder,
         kept: &KeptFiles,
+        first_attempt: SystemTime,
     ) -> anyhow::Result<()> {
         let mut names = Vec::new();
         let mut other_folders = BTreeSet::new();
@@ -138,25 +139,50 @@ impl WrittenFiles {
             folder.path.display(),
             short_list(outputs.iter().map(|name| name.display()))
         )));
-        ignore_outputs(&outputs, spec, folder)?;
-        // The job's output folder also holds Convoy's own files, which must not be replaced.
-        names.retain(|name| {
-            is_copied_by_drains(name, true) && !name.starts_with(COORDINATOR_FOLDER)
-        });
-        for name in names {
-            // A link would not do, since the next run may write to the same file.
-            let (source, copy) = (folder.path.join(name), kept.folder.join(name));
-            convoy_files::ensure_folder(&copy.with_file_name(""))?;
-            convoy_files::replace(&copy, |out| {
-                io::copy(&mut File::open(&source)?, out).map(drop)
-            })?;
+        if let Err(error) = ignore_outputs(&outputs, spec, folder) {
+            let warning = diagnose(&error).context("later jobs may take these files for code");
+            emit(&warning.with_severity(Severity::Warning));
         }
+        copy_files(names, folder, kept, first_attempt)?;
         eprint_line(format_args!(
             "`convoy fetch {} --files` returns a copy",
             job.id
         ));
+        if job.work_dir.is_none() {
+            eprint_line(format_args!(
+                "that copy is in {:?}, which `convoy rm` does not delete",
+                kept.folder
+            ));
+        }
         Ok(())
     }
+}
+
+/// Files in `kept` from before `first_attempt` are the training's, and stay.
+fn copy_files(
+    mut names: Vec<&Path>,
+    folder: &ScriptFolder,
+    kept: &KeptFiles,
+    first_attempt: SystemTime,
+) -> anyhow::Result<()> {
+    // The job's output folder also holds Convoy's own files, which must not be replaced.
+    names.retain(|name| is_copied_by_drains(name, true) && !name.starts_with(COORDINATOR_FOLDER));
+    for name in names {
+        // A link would not do, since the next run may write to the same file.
+        let (source, copy) = (folder.path.join(name), kept.folder.join(name));
+        let modified = copy.metadata().and_then(|metadata| metadata.modified());
+        if modified.is_ok_and(|time| time < first_attempt) {
+            emit(&Diagnostic::note(format!(
+                "{name:?} is not copied, because the job has an output file of that name"
+            )));
+            continue;
+        }
+        convoy_files::ensure_folder(&copy.with_file_name(""))?;
+        convoy_files::replace(&copy, |out| {
+            io::copy(&mut File::open(&source)?, out).map(drop)
+        })?;
+    }
+    Ok(())
 }
 
 /// Resolves `..`, but otherwise keeps symlinks, so that a file in a linked `out` is in `out`.
@@ -166,7 +192,7 @@ fn normalize(path: &Path) -> PathBuf {
     resolved.unwrap_or_else(|| path.components().collect())
 }
 
-fn is_module(path: &Path) -> bool {
+pub(super) fn is_module(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "py")
 }
 

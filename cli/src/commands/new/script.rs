@@ -13,6 +13,7 @@ use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::sample_plan::SamplePlan;
 use convoy_common::script::ScriptReport;
 use convoy_common::spec::{JobSpec, check_message_size};
+use convoy_launch::run::has_rest_of_script;
 use convoy_output::print_line;
 
 use super::chosen_keys::{BEST_BY, MAIN};
@@ -220,8 +221,7 @@ fn check_final_batch(
 
 /// Says what happens after the training of a script with a Trainer, and what prevents it.
 fn print_trainer_steps(out: &Path, spec: &JobSpec, refusal: Option<Diagnostic>) {
-    let python = spec.python.as_ref();
-    if python.is_some_and(|python| python.main && python.later_edition().is_some()) {
+    if has_rest_of_script(spec) {
         print_line(
             "after training, `convoy run` runs the rest of the script; after `convoy submit`, use \
              `convoy finish JOB` for that",

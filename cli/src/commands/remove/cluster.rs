@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use convoy_cli::failure::error_text;
-use convoy_cli::formatting::count;
+use convoy_cli::formatting::{count, printable};
 use convoy_cli::timestamps::now_unix_ms;
 use convoy_client::{AccountsClient, Caller, ClientError, JobsClient, RemovalsClient};
 use convoy_common::accounts::Role;
@@ -23,6 +23,7 @@ use convoy_status::JobState;
 
 use super::{RemovalReport, Selection};
 use crate::arguments::RemovalOptions;
+use crate::rest_of_script::cluster_job_folders;
 
 /// With more jobs than this, a message gives only their count.
 const MAX_LISTED_JOBS: usize = 5;
@@ -89,7 +90,18 @@ pub(super) async fn remove(
             cleanup.free_uploads(min_idle, report).await;
         }
     }
+    selected.iter().for_each(|job| note_local_copies(job));
     Ok(())
+}
+
+/// These are not deleted, since they may belong to another cluster's job with the same id.
+fn note_local_copies(job: &str) {
+    for folder in cluster_job_folders(job) {
+        eprint_line(printable(&format!(
+            "{job}: keeps the copies that `convoy finish` made in {}; delete them by hand",
+            folder.display()
+        )));
+    }
 }
 
 /// Returns the caller's user name, or `None` for an admin or a cluster without users.

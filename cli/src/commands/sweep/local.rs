@@ -122,8 +122,7 @@ fn run_command(
     trial: &Trial,
     summary_file: &Path,
 ) -> anyhow::Result<Command> {
-    let mut command =
-        Command::new(std::env::current_exe().context("cannot find the convoy executable")?);
+    let mut command = Command::new(crate::own_program::path()?);
     let settings = shared_settings.iter().chain(&trial.settings);
     convoy_cli::shared_locks::pass_to(&mut command);
     command.arg("run");
