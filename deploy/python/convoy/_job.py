@@ -11,7 +11,7 @@ from pathlib import Path
 
 from ._command import ConvoyError, flags, lines, output, partial_output, running, with_code
 from ._process import RunProcess
-from ._types import Event, Prediction, Status
+from ._types import Evaluation, Event, Prediction, Status
 
 StrPath = str | os.PathLike[str]
 Workers = int | tuple[int, int]
@@ -40,6 +40,12 @@ def checked(options: Sequence[str], *location_flags: str) -> Sequence[str]:
 
 def worker_range(workers: Workers) -> str:
     return ":".join(map(str, workers)) if isinstance(workers, tuple) else str(workers)
+
+
+def measured_evaluations(status: Status) -> list[Evaluation]:
+    """Leaves out the epochs that a Trainer ended without a validation, unless it has had none."""
+    evaluations = status["evaluations"]
+    return [entry for entry in evaluations if entry["samples"] > 0] or evaluations
 
 
 class Job:
@@ -83,8 +89,9 @@ class Job:
     def wait(self, timeout: float | None = None) -> "Job":
         """Waits for the job's end, also through a pause, and returns the job.
 
-        Raises `JobFailed` with the cause unless the job finished, and `TimeoutError` after
-        `timeout` seconds. Neither a timeout nor Ctrl-C affects the job.
+        Raises `JobFailed` with the cause unless the job finished, or if a local run then fails in
+        the rest of a Trainer script. Raises `TimeoutError` after `timeout` seconds. Neither a
+        timeout nor Ctrl-C affects the job.
         """
         # `cause` is the error of the local `convoy run`. It stays empty for a job in a cluster.
         cause = ""
@@ -107,9 +114,11 @@ class Job:
             # A run that was killed has left no state to ask for.
             raise with_code(JobFailed(f"job {self.id} did not finish: {cause}")) from error
         # A run can fail after its job has finished, as when the final model does not reach its
-        # bucket.
+        # bucket, or the rest of its script fails.
         if cause:
-            raise with_code(JobFailed(f"job {self.id} did not finish: {cause}"))
+            has_finished = status["state"] == "finished"
+            ending = "finished, but its run failed" if has_finished else "did not finish"
+            raise with_code(JobFailed(f"job {self.id} {ending}: {cause}"))
         if status["state"] != "finished":
             failure = JobFailed(f"job {self.id} did not finish: {status['reason']}")
             if diagnostic := status.get("diagnostic"):
@@ -132,7 +141,7 @@ class Job:
         that are not finite are NaN.
         """
         status = self.status
-        if not (evaluations := status["evaluations"]):
+        if not (evaluations := measured_evaluations(status)):
             raise ConvoyError(
                 f"job {self.id} has no evaluation; it is {status['state']}: {status['reason']}"
             )
@@ -233,7 +242,7 @@ class Job:
             }
             if progress := status["progress"]:
                 rows["step"] = f"{progress['step']:,} of {progress['steps']:,}"
-            for evaluation in status["evaluations"][-1:]:
+            for evaluation in measured_evaluations(status)[-1:]:
                 rows |= {
                     f"test/{metric['name']}": f"{metric['test']:.4g}"
                     for metric in evaluation["results"]

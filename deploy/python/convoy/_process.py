@@ -1,6 +1,7 @@
 """The `convoy run` process behind a job on this machine."""
 
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -15,6 +16,8 @@ from ._command import ConvoyError, exit_text, spawn, with_code
 POLL_INTERVAL_S = 0.02
 # How `convoy finish` announces the code after a Trainer's call, whose output follows.
 FINISH_LINE = "\nrunning the rest of the script"
+# The error of `convoy finish`. The script's output before it may end within a line.
+FINISH_ERROR = re.compile("^error: |error: the rest of the script", re.MULTILINE)
 
 
 def warning_lines(log: str) -> Iterator[str]:
@@ -66,11 +69,12 @@ class RunProcess:
         training, line, rest = ("\n" + log.decode(errors="replace")).partition(FINISH_LINE)
         progress, _, error = training.partition("\nerror: ")
         # The script may print such a line too, so only the last one of a failed run counts.
-        if code != 0 and "\nerror: " in rest:
-            rest, _, error = rest.rpartition("\nerror: ")
+        if code > 0 and (starts := [match.start() for match in FINISH_ERROR.finditer(rest)]):
+            rest, error = rest[: starts[-1]], rest[starts[-1] :].removeprefix("error: ")
         if not self._has_warned:
             self._has_warned = True
             sys.stderr.writelines(warning_lines(progress))
             if line:
                 print((line + rest).strip())
-        return exit_text(code) if code < 0 else error.strip()
+        is_unexplained = code < 0 or (code > 0 and line and not error)
+        return exit_text(code) if is_unexplained else error.strip()
