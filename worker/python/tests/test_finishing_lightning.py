@@ -276,3 +276,27 @@ callbacks.append(pl.callbacks.LambdaCallback(on_validation_end=note, on_train_ep
     Job(project, script(code), "step").train(skipped=[16]).finish()
     # The first line is from the sanity check.
     assert Path("rest/epochs").read_text().splitlines()[1:] == ["3 True"] * 2
+
+
+def test_files_of_training_survive_a_kill_and_a_cleanup_at_the_start_of_the_rest(project):
+    code = """
+import shutil
+if Path("is trained").exists():
+    Path("epochs.csv").write_text("epoch\\n")
+    shutil.rmtree("plots", ignore_errors=True)
+    Path("scratch").write_text("temporary")
+    os.remove("scratch")
+    if not Path("was killed").exists():
+        Path("was killed").touch()
+        os._exit(9)"""
+    job = Job(project, script(code)).train()
+    Path("rest/plots").mkdir(parents=True)
+    Path("rest/plots/0.svg").write_text("first epoch")
+    Path("rest/epochs.csv").write_text("epoch\n0\n1\n")
+    Path("rest/is trained").touch()
+    assert job.try_to_finish()[0] == 9
+    assert_contains(job.finish(), "was put back", "has deleted")
+    assert Path("rest/epochs.csv").read_text() == "epoch\n0\n1\n"
+    assert files_in("data/deleted") == ["plots/0.svg"]
+    assert Path("data/deleted/plots/0.svg").read_text() == "first epoch"
+    assert not Path("data/backups").exists()

@@ -70,7 +70,9 @@ class JobResult:
         self.flags: Flags | None = None
         # Whether the Trainer has got the final checkpoint.
         self.is_loaded = False
-        self.training_files = TrainingFiles()
+        self.training_files = TrainingFiles(
+            Path(result["backup_folder"]), Path(result["deleted_folder"])
+        )
 
     def restore_files(self) -> None:
         """Call this once the start hooks have run."""

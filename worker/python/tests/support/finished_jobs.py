@@ -151,6 +151,8 @@ class Training:
             "evaluations": evaluations,
             "rows": rows,
             "returned_weights": str(self.folder / RETURNED_WEIGHTS.name),
+            "backup_folder": str(self.folder / "backups"),
+            "deleted_folder": str(self.folder / "deleted"),
         }
         (self.folder / RESULT.name).write_text(json.dumps(result))
 
