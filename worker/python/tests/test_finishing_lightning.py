@@ -300,3 +300,10 @@ if Path("is trained").exists():
     assert files_in("data/deleted") == ["plots/0.svg"]
     assert Path("data/deleted/plots/0.svg").read_text() == "first epoch"
     assert not Path("data/backups").exists()
+
+
+def test_worker_builds_its_trainer_in_a_slurm_step_of_several_tasks(project, monkeypatch):
+    monkeypatch.setenv("SLURM_NTASKS", "2")
+    job = Job(project, script(before_fit="assert os.environ['SLURM_NTASKS'] == '2'"), "step")
+    code, output = job.start_worker()
+    assert code == 0, output

@@ -3,8 +3,10 @@ script names. The Trainer would otherwise reject hardware that is missing, or st
 own. `options_of` returns what the script asked for.
 """
 
+import contextlib
+import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from inspect import signature
 from typing import Any
 
@@ -15,6 +17,7 @@ LIGHTNING_HARDWARE = {"devices": 1, "num_nodes": 1, "strategy": "auto", "sync_ba
 # The TrainingArguments that need several processes, or a library for them.
 HUGGING_FACE_HARDWARE = ("ddp_backend", "deepspeed", "fsdp")
 OPTIONS_ATTRIBUTE = "convoy_options"
+SLURM_TASKS_VARIABLE = "SLURM_NTASKS"
 
 
 def options_of(trainer: Any, is_lightning: bool) -> dict[str, Any]:
@@ -65,6 +68,20 @@ def without_hardware(construct: Callable[..., None], on_gpu: bool) -> Callable[.
         device: dict[str, Any] = {"accelerator": "cuda" if on_gpu else "cpu"}
         if Job.edition == 1:
             device = {"accelerator": "cpu", "precision": None}
-        construct(trainer, **options | LIGHTNING_HARDWARE | device)
+        with outside_slurm():
+            construct(trainer, **options | LIGHTNING_HARDWARE | device)
 
     return construct_on_device
+
+
+@contextlib.contextmanager
+def outside_slurm() -> Iterator[None]:
+    """The tasks of a Slurm step are Convoy's nodes. Lightning would take them for its ranks, and
+    reject `srun --ntasks`.
+    """
+    tasks = os.environ.pop(SLURM_TASKS_VARIABLE, None)
+    try:
+        yield
+    finally:
+        if tasks is not None:
+            os.environ[SLURM_TASKS_VARIABLE] = tasks
