@@ -276,6 +276,13 @@ callbacks.append(pl.callbacks.LambdaCallback(on_validation_end=note, on_train_ep
     Job(project, script(code), "step").train(skipped=[16]).finish()
     # The first line is from the sanity check.
     assert Path("rest/epochs").read_text().splitlines()[1:] == ["3 True"] * 2
+    assert logged("rest", "valid_loss")[1::3] == [3, 7, 11, 15]
+
+
+def test_file_that_the_rest_creates_and_rewrites_gets_no_copy(project):
+    code = 'Path("status").write_text("starting up")\nPath("status").write_text("up")'
+    assert "warning: " not in Job(project, script(code)).train().finish()
+    assert "status.train-1" not in files_in("rest")
 
 
 def test_files_of_training_survive_a_kill_and_a_cleanup_at_the_start_of_the_rest(project):

@@ -26,6 +26,8 @@ class TrainingFiles:
         self.script_folder = Path.cwd()
         self.started = time.time()
         self.kept_bytes = 0
+        # The files that this process has created, which have nothing from training.
+        self.created: set[Path] = set()
         # A loader's process inherits the hook, but never restores.
         self.watching_pid: int | None = None
 
@@ -42,7 +44,13 @@ class TrainingFiles:
                 return
             name, _mode, flags = arguments
             if flags & os.O_TRUNC and not isinstance(name, int):
-                self.back_up(Path(os.path.abspath(os.fsdecode(name))))
+                self.before_emptying(Path(os.path.abspath(os.fsdecode(name))))
+
+    def before_emptying(self, path: Path) -> None:
+        if not path.exists():
+            self.created.add(path)
+        elif path not in self.created:
+            self.back_up(path)
 
     def before_removal(self, name: str | bytes, descriptor: int) -> None:
         """Skips the script's temporary files, and the caches of libraries."""

@@ -96,14 +96,20 @@ class Replay:
         loop.restarting = False
         loop.epoch_loop.batch_progress.is_last_batch = True
         loop.epoch_loop.update_lr_schedulers("epoch", update_plateau_schedulers=False)
-        # The checkpoint callbacks get the result afterwards, as for any other step.
+
+        def add_to_history(metrics: dict[str, Any], step: object = None) -> None:
+            for name, value in metrics.items():
+                evaluation = self.result.evaluations.setdefault(self.result.steps, {})
+                evaluation.setdefault(metric_name(name), float(value))
+
+        # The checkpoint callbacks and the loggers get the result afterwards, as for any other step.
         running = list(filter(runs_in_steps, self.trainer.callbacks))
-        with replacing(self.trainer, val_check_batch=1, callbacks=running):
+        with (
+            replacing(self.trainer, val_check_batch=1, callbacks=running),
+            replacing(self.trainer._logger_connector, log_metrics=add_to_history),
+        ):
             loop.epoch_loop.on_advance_end(OneBatch(None, ends_epoch=False))
             loop.on_advance_end()
-        if self.trainer.enable_validation:
-            # This makes `offer_checkpoint` report the validation.
-            self.result.evaluations.setdefault(self.result.steps, {})
 
     def check_first_rate(self) -> None:
         """`Tuner.lr_find` has run again in this process, perhaps on another kind of device."""
