@@ -286,3 +286,10 @@ def test_monitored_name_that_is_too_long_for_a_spec_gets_a_clear_error(project):
     with pytest.raises(ScriptError, match="has 65 bytes, but at most 64"):
         load(project, code, "step")
     assert "best_by" not in needed()
+
+
+def test_loader_that_selects_by_the_rank_of_torch_is_refused(project):
+    code = """
+OPTIONS["devices"] = 2
+Module.train_dataloader = lambda self: DataLoader(samples(20, torch.distributed.get_rank()), 4)"""
+    assert list(load(project, code, "step", shards=2).refusals.found) == ["global_rank"]

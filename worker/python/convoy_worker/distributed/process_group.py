@@ -27,6 +27,8 @@ from convoy_worker.process.errors import Code, NodeError, ScriptError
 from convoy_worker.process.job_code import Job, calling_line, is_job_code
 
 BACKEND = "convoy"
+# The modules whose frames `outside_graphs` puts between a function and its caller.
+WRAPPING_MODULES = ("convoy_worker.", "torch._compile", "torch._dynamo.")
 RANK_NAME = re.compile(r"_?(global_|local_|world_|ddp_)?rank", re.IGNORECASE)
 
 
@@ -320,7 +322,10 @@ def watching_rank(torch_get_rank: Callable[..., int], importing: Rank) -> Callab
             line = calling_line(Rank.world.script)
             # Warn only about calls from the job's code, which have a line number. Libraries call
             # this just to decide whether to log.
-            if ":" in line and (Job.edition == 1 or may_select_data(sys._getframe(1))):
+            matters = ":" in line and (Job.edition == 1 or may_select_data(sys._getframe(1)))
+            if matters and Job.follows_trainer:
+                Rank.world.was_rank_read = True
+            elif matters:
                 Rank.world.warn(
                     Code.CHANGED_TRAINING,
                     f"get_rank() in {line} returns 0 for all ranks, since they share globals and "
@@ -334,6 +339,8 @@ def watching_rank(torch_get_rank: Callable[..., int], importing: Rank) -> Callab
 
 def may_select_data(caller: types.FrameType) -> bool:
     """False for a library that the script merely uses, such as torch's DataLoader."""
+    while caller.f_back and str(caller.f_globals.get("__name__")).startswith(WRAPPING_MODULES):
+        caller = caller.f_back
     is_sampler = isinstance(caller.f_locals.get("self"), torch.utils.data.Sampler)
     return is_sampler or is_job_code(caller.f_code.co_filename, Rank.world.script)
 

@@ -42,6 +42,8 @@ class World:
     # These switch the global variables of libraries. Each is called with the rank that is about to
     # become current.
     switch_hooks: list[Callable[["Rank"], None]] = field(default_factory=list)
+    # Set when a Trainer's script reads its rank in code that runs once for all ranks.
+    was_rank_read: bool = False
 
 
 class LibraryPart(Protocol):

@@ -20,6 +20,8 @@ class Job:
     folder: Path | None = None
     # `python.edition`, for the patches of libraries, which have no `Script`.
     edition = 1
+    # As `Script.follows_trainer`.
+    follows_trainer = False
     # Whether Convoy has intercepted the start of the script's Trainer.
     has_trainer = False
     # How this kind of script can batch samples of different shapes, once the kind is known.

@@ -100,7 +100,7 @@ class Script(Hooks):
         self.refusals = Refusals(python.get("accept", []))
         self.arguments: list[str] = python.get("arguments", [])
         self.is_main: bool = python.get("main", False)
-        self.follows_trainer = follows_trainer(python)
+        self.follows_trainer = Job.follows_trainer = follows_trainer(python)
         # Whether each rank runs the loop of the script's own Trainer.
         self.runs_trainer_loop = self.follows_trainer and self.form == "step"
         arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments

@@ -197,7 +197,7 @@ class Takeover(Interception):
                 if hasattr(logger, "_get_next_version"):
                     # The logger remembers this, so it chooses it while it is still patched.
                     _ = logger.version
-        if self.is_main and Job.edition > 1:
+        if Job.follows_trainer:
             trackers.start_run_of(call.trainer, call.is_lightning)
         self.stop()
 
@@ -232,7 +232,7 @@ class Takeover(Interception):
         self.undo.enter_context(patches.LIGHTNING_LOGGERS.wrap(lambda *_: experiment, module))
 
     def run(self, execute_script: Callable[[], None]) -> None:
-        if self.is_main and Job.edition > 1:
+        if Job.follows_trainer:
             trackers.install()
             self.apply(patches.WORLD_BEFORE_TRAINING, self.one_for_job_code)
         super().run(execute_script)

@@ -58,8 +58,6 @@ class RankStrategy(ParallelStrategy):
         self.num_nodes = hardware.nodes
         self.is_distributed = hardware.is_distributed
         self.is_accumulating = False
-        # Tells the template, which is rank 0 to all, that a hook may have depended on the rank.
-        self.was_rank_read = False
         self.connect(trainer.lightning_module)
         trainer._accelerator_connector.strategy = self
 
@@ -73,7 +71,7 @@ class RankStrategy(ParallelStrategy):
 
     @property
     def global_rank(self) -> int:
-        self.was_rank_read = True
+        Rank.world.was_rank_read = True
         return Rank.current.index if self.is_distributed else 0
 
     @property

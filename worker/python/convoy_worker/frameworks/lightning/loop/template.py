@@ -13,6 +13,7 @@ from typing import Any
 
 import torch
 
+from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning import callbacks, hooks, loaders
 from convoy_worker.frameworks.lightning.loop.logger import JobLogger
 from convoy_worker.frameworks.lightning.loop.strategy import Hardware, SetupFinished, strategy_type
@@ -86,9 +87,9 @@ class Template:
         @functools.wraps(hook)
         def run_seeded(*arguments: Any, **options: Any) -> Any:
             self.call.restore_generators()
-            self.trainer.strategy.was_rank_read = False
+            Rank.world.was_rank_read = False
             result = hook(*arguments, **options)
-            self.depends_on_rank |= self.trainer.strategy.was_rank_read
+            self.depends_on_rank |= Rank.world.was_rank_read
             return result
 
         return run_seeded
