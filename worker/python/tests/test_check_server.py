@@ -169,6 +169,23 @@ def test_dataset_that_connects_at_its_first_read_passes_the_check(project):
     project.validate()
 
 
+def test_scratch_attributes_of_kornia_and_evaluate_are_not_reported(project):
+    project.tiny(
+        """
+transform = type("Flip", (nn.Module,), {"__module__": "kornia.augmentation.base"})()
+metric = type("Accuracy", (), {"__module__": "evaluate_modules.metrics.accuracy"})()
+plain_loss = loss
+def loss(model, batch, progress):
+    transform._params = metric.cache_file_name = metric.unknown = time.monotonic_ns()
+    return plain_loss(model, batch, progress)""",
+        "import time",
+    )
+    warnings = project.warnings()
+    assert "metric.unknown" in warnings
+    assert "_params" not in warnings
+    assert "cache_file_name" not in warnings
+
+
 def test_harmless_findings_about_known_libraries_are_not_reported(project):
     Path("data/evaluate_modules").mkdir()
     Path("data/evaluate_modules/__init__.py").touch()

@@ -38,6 +38,16 @@ COLLECTIONS = (list, tuple, deque, set, frozenset)
 IGNORED = (types.ModuleType, logging.Logger, torch.nn.Parameter, torch.optim.Optimizer)
 # The attributes that every `nn.Module` has, such as `_parameters` and `training`.
 MODULE_INTERNALS = frozenset(vars(torch.nn.Module()))
+# By package, the attributes that its objects set anew in each use: a transform's latest random
+# draws, and the cache files of a metric of `evaluate`.
+SCRATCH_NAMES = {
+    "albumentations": re.compile("params"),
+    "evaluate_modules": re.compile(
+        "cache_file_name|data|file_paths|filelocks?|rendez_vous_lock|(buf_)?writer"
+        "|selected_feature_format"
+    ),
+    "kornia": re.compile(r"_params|_output_image|input_dtype|_\w*matri(x|ces)\w*"),
+}
 
 # Maps the path of each value, such as `model.layers[0].scale`, to a description of the value.
 Snapshot = dict[str, str]
@@ -98,9 +108,15 @@ class Attributes:
         return [(f".{name}", item) for name, item in self.members(value)]
 
     def members(self, value: Any) -> list[tuple[str, Any]]:
-        """The attributes of `value` to visit, by name. Classes and functions of libraries have
-        none.
-        """
+        """The attributes of `value` to visit, by name."""
+        members = self.all_members(value)
+        scratch = SCRATCH_NAMES.get(str(type(value).__module__).partition(".")[0])
+        if scratch is None:
+            return members
+        return [(name, item) for name, item in members if not scratch.fullmatch(str(name))]
+
+    def all_members(self, value: Any) -> list[tuple[str, Any]]:
+        """Classes and functions of libraries have none."""
         if isinstance(value, torch.utils.data.ConcatDataset):
             # List all parts regardless of MAX_ENTRIES, since each may have its own random
             # generator.
@@ -115,9 +131,6 @@ class Attributes:
                 if name not in MODULE_INTERNALS and not is_derived(value, name)
             ]
             return [*value._modules.items(), *own]
-        if str(type(value).__module__).startswith("albumentations."):
-            # A transform records its latest random draws there, and draws again before each use.
-            return [(name, item) for name, item in public_items(value) if name != "params"]
         if isinstance(value, functools.partial):
             return [("func", value.func), ("args", value.args), ("keywords", value.keywords)]
         if isinstance(value, types.MethodType | types.BuiltinMethodType):
