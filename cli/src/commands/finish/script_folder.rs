@@ -16,7 +16,6 @@ use convoy_common::spec::JobSpec;
 use convoy_inputs::{MAX_CODE_BYTES, PinnedFiles, write_code_file};
 use convoy_setup::commands::shell_quote;
 
-use super::written_files::is_module;
 use crate::job_locator::LocatedJob;
 use crate::replay_worker::LocalInputs;
 
@@ -92,4 +91,8 @@ fn write_code(files: &PinnedFiles, folder: &Path) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+pub(super) fn is_module(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "py")
 }

@@ -24,7 +24,7 @@ use convoy_common::spec::JobSpec;
 use convoy_common::units::short_list;
 use convoy_output::eprint_line;
 
-use super::script_folder::ScriptFolder;
+use super::script_folder::{ScriptFolder, is_module};
 use crate::job_locator::LocatedJob;
 use crate::output_files::files_below;
 use crate::rest_of_script::KeptFiles;
@@ -190,10 +190,6 @@ fn normalize(path: &Path) -> PathBuf {
     let has_parent = path.components().any(|part| part == Component::ParentDir);
     let resolved = has_parent.then(|| path.canonicalize().ok()).flatten();
     resolved.unwrap_or_else(|| path.components().collect())
-}
-
-pub(super) fn is_module(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| extension == "py")
 }
 
 /// Whether files in this folder may be results, rather than a library's caches or shared memory.
