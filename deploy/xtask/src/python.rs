@@ -82,6 +82,22 @@ pub(crate) const LIGHTNING: Packages = Packages {
     check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/lightning-2.6.6.dist-info')",
 };
 
+/// Optional libraries of the Trainers, which only the unit tests of the Python worker use.
+pub(crate) const TRAINER_EXTRAS: Packages = Packages {
+    name: "trainer-extras",
+    description: "installing PEFT, schedulefree and jsonargparse into .tools",
+    requirements: &[
+        "--no-deps",
+        "peft==0.22.0",
+        "schedulefree==1.4.1",
+        "jsonargparse==5.0.0",
+        "docstring-parser==0.18.0",
+        "importlib-resources==7.1.0",
+        "typeshed-client==2.16.0",
+    ],
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/peft-0.22.0.dist-info')",
+};
+
 /// What [`TORCHFT`] needs besides torch. The versions are pinned, because newer ones lack names
 /// that torchft imports.
 pub(crate) const TORCHFT_DEPENDENCIES: Packages = Packages {

@@ -18,17 +18,25 @@ use crate::workspace::Workspace;
 const PACKAGE_FOLDER: &str = "worker/python/convoy_worker";
 
 /// What the tests import, unless they run in an environment with other versions.
-pub(super) const PACKAGES: [&Packages; 5] = [
-    &python::PYTEST,
-    &python::LIGHTNING,
-    &python::TRAINER_PACKAGES,
-    &python::EXAMPLE_PACKAGES,
-    &python::TORCHVISION,
-];
+pub(super) fn packages(includes_slow: bool) -> Vec<&'static Packages> {
+    let mut packages = vec![
+        &python::PYTEST,
+        &python::LIGHTNING,
+        &python::TRAINER_PACKAGES,
+        &python::TRAINER_EXTRAS,
+        &python::EXAMPLE_PACKAGES,
+        &python::TORCHVISION,
+    ];
+    if includes_slow {
+        packages.push(&python::TRACKERS);
+    }
+    packages
+}
 
-/// The system's Python, with [`PACKAGES`].
-pub(super) fn default_python(workspace: &Workspace) -> Result<Command> {
-    let folders = PACKAGES.map(|packages| packages.folder(workspace));
+/// The system's Python, with its [`packages`].
+pub(super) fn default_python(workspace: &Workspace, includes_slow: bool) -> Result<Command> {
+    let packages = packages(includes_slow);
+    let folders = packages.iter().map(|packages| packages.folder(workspace));
     let path = std::env::join_paths(folders).context("the checkout's path contains a colon")?;
     let mut python = Command::new("python3");
     python.env("PYTHONPATH", path);

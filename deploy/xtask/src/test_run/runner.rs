@@ -81,7 +81,7 @@ fn run_selection(
             ));
         }
         if selection.scopes.contains(&Scope::Suite(Suite::Python)) {
-            let python = pytest::default_python(run.workspace)?;
+            let python = pytest::default_python(run.workspace, selection.is_slow())?;
             let filter = selection.filter.as_deref();
             results.push(pytest::run(
                 run.workspace,

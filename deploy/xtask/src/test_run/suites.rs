@@ -125,8 +125,9 @@ impl Suite {
                 Vec::from_iter(CRATE_NEEDS.iter().flat_map(|row| crate_needs(row.0)))
             }
             Self::Python => {
-                let packages = pytest::PACKAGES.map(Need::Python);
-                [&[Need::Compilers, Need::Libtorch], &packages[..]].concat()
+                let mut needs = vec![Need::Compilers, Need::Libtorch];
+                needs.extend(pytest::packages(is_slow).into_iter().map(Need::Python));
+                needs
             }
             Self::Compat | Self::Gpu => CLUSTER_NEEDS.to_vec(),
             Self::Processes => [&CLUSTER_NEEDS[..], &PROCESS_NEEDS].concat(),
