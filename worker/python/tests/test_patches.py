@@ -8,11 +8,11 @@ import types
 
 import pytest
 from convoy_worker import patches
-from convoy_worker.patches import finishing, hugging_face, takeover
+from convoy_worker.patches import files, finishing, hugging_face, takeover
 from convoy_worker.process.errors import NodeError
 from support.package import sources
 
-DECLARED = vars(patches) | vars(takeover) | vars(finishing) | vars(hugging_face)
+DECLARED = vars(patches) | vars(takeover) | vars(finishing) | vars(hugging_face) | vars(files)
 PATCHES = [value for value in DECLARED.values() if isinstance(value, patches.Patch)]
 LIBRARY_NAMES = ("torch", "nn", "dist", "data", "transformers", "machinery", "os")
 # Assignments to these set documented options.
@@ -24,6 +24,7 @@ def test_long_every_patch_finds_its_targets(lightning, transformers):
         for module in patch.modules:
             importlib.import_module(module)
         is_absent = patch is patches.FABRIC_BACKWARD and lightning.__version__.startswith("2.1.")
+        is_absent |= patch is files.PATH_ACCESSOR and sys.version_info >= (3, 11)
         assert patch.values() or is_absent, patch
 
 

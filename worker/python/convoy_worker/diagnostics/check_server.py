@@ -32,6 +32,7 @@ from convoy_worker.process.lifecycle import (
     require_torch,
 )
 from convoy_worker.process.pins import without_redirection
+from convoy_worker.script import hook_files
 
 # Every check imports these. An optimizer imports the compiler, as does deterministic mode.
 TORCH_MODULES = ("convoy_worker.interface", "torch._dynamo", "torch._inductor.config")
@@ -186,6 +187,7 @@ def randomize_addresses() -> None:
 
 def hand_over(results: int) -> NoReturn:
     """Ends this process, which frees its memory, and starts a fresh one with the file `results`."""
+    hook_files.uncover()
     if Server.connection is None:
         os.set_inheritable(results, True)
         os.chdir(START_FOLDER)

@@ -30,7 +30,7 @@ from convoy_worker.process.errors import (
     list_names,
 )
 from convoy_worker.process.needed_keys import need
-from convoy_worker.script import packages
+from convoy_worker.script import hook_files, packages
 from convoy_worker.script.attributes import Attributes, Snapshot, container_of, differences, root_of
 from convoy_worker.script.sources import MAX_VERSIONS, shorten
 from convoy_worker.script.terms import STEP_FORM_CURE
@@ -120,14 +120,16 @@ class Checks(ABC):
         samples = batch_digest(batch)
         if self.replica.device.type != "cpu":
             batch = to_device(batch, self.replica.device)
-        return {"batch": samples, "result": self.probe_batch(batch, step, shard)}
+        with hook_files.discarding():
+            return {"batch": samples, "result": self.probe_batch(batch, step, shard)}
 
     def probe_evaluation(self, validation: ValidationBatch, step: int) -> Snapshot:
         """Digests the metrics of one batch, on rank 0 if there are ranks."""
         source, samples = validation
         replica = self.replica
         replica.begin_evaluation(step + 1)
-        replica.evaluate(source, 0, 0, samples)
+        with hook_files.discarding():
+            replica.evaluate(source, 0, 0, samples)
         digests = replica.evaluation.digests()
         # Begin again, to release the rank and the results.
         replica.begin_evaluation(step + 1)

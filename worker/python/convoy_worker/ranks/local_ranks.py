@@ -10,6 +10,7 @@ between steps. A rank is *valid* while its `version` equals the snapshot's, and 
 invalid one. Code that changes a rank must call `mark_changed` first; no other undo is needed.
 """
 
+import contextlib
 import gc
 import weakref
 from collections.abc import Callable, Collection
@@ -30,6 +31,7 @@ from convoy_worker.ranks.originals import is_mutable
 from convoy_worker.ranks.snapshot import Recipe, Snapshot
 from convoy_worker.ranks.state import Captured, RankState
 from convoy_worker.ranks.unsaved_entries import UnsavedEntries
+from convoy_worker.script import hook_files
 from convoy_worker.script.attributes import Attributes, global_ids
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
@@ -37,6 +39,7 @@ from convoy_worker.state.encoding import JSON_NAME, Encoder
 from convoy_worker.state.schedules import follows_metric
 from convoy_worker.tensors.gpu import Downloads
 from convoy_worker.tensors.packing import Tensors, digest
+from convoy_worker.training import kept_metrics
 
 REPEATED_SETUP_NOTE = Note(
     "setup() or model() runs again for each new rank, even after training has started",
@@ -242,7 +245,11 @@ class LocalRanks:
         kept = [other for other in self.built if other != index]
         self.keep_only(kept[: self.capacity - 1])
         rank = Rank(index, self.broadcasts, is_replica=True)
-        with rank.activated():
+        # A Trainer's start hooks must not empty the files that the job has written since.
+        has_started = self.setup_calls > 0 and self.snapshot.private_tensors(index) is not None
+        has_started |= kept_metrics.are_saved()
+        files = hook_files.keeping_only_new_files() if has_started else contextlib.nullcontext()
+        with files, rank.activated():
             root = self.run_setup()
         rank.warn_of_missed_broadcasts()
         if not isinstance(root, dict):

@@ -42,6 +42,7 @@ from convoy_worker.ranks.snapshot import Recipe, Update
 from convoy_worker.ranks.state import Captured
 from convoy_worker.ranks.step import RankProgress, StepResult, TrainedStep, Work, parse_result
 from convoy_worker.ranks.trainer_loop import TrainerLoopReplica
+from convoy_worker.script import hook_files
 from convoy_worker.script.contract import follows_trainer
 from convoy_worker.state.encoding import JSON_NAME
 from convoy_worker.tensors.compilation import turn_off_cuda_graphs
@@ -294,8 +295,10 @@ class RankReplica(TrainerLoopReplica):
         for work in works:
             work.local.mark_changed()
             work.local.rank.learning_rate = None
+        is_real = self.is_training and not works[0].local.rank.is_shadow
+        files = contextlib.nullcontext() if is_real else hook_files.discarding()
         try:
-            with self.kernels.strict_determinism():
+            with files, self.kernels.strict_determinism():
                 results = Lockstep(tasks, peers).run()
         except BaseException:
             # Free the interrupted ranks, so that `get` builds new ones. A restore would not reset

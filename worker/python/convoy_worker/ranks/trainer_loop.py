@@ -14,6 +14,7 @@ from convoy_worker.distributed.lockstep import Task
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.ranks.local_ranks import LocalRanks
+from convoy_worker.script import hook_files
 from convoy_worker.training.evaluation import as_number, standard_name
 from convoy_worker.training.kept_metrics import require_ranking_metric
 from convoy_worker.training.replica import Replica
@@ -86,7 +87,8 @@ class TrainerLoopReplica(Replica):
         local.seeder.seed("evaluate", 0)
         validate = functools.partial(self.script.sample_metrics, local.state.root)
         # The warning about collectives does not apply, since only the names are used.
-        metrics = run_alone(Task(local.rank, local.seeder, validate), ignore_warning)
+        with hook_files.discarding():
+            metrics = run_alone(Task(local.rank, local.seeder, validate), ignore_warning)
         # A restore would not undo what the validation has changed outside the saved state.
         del local, validate
         self.ranks.build(0)

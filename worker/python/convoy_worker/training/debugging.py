@@ -3,6 +3,7 @@
 import contextlib
 from typing import TYPE_CHECKING
 
+from convoy_worker.script import hook_files
 from convoy_worker.script.script import Script
 
 if TYPE_CHECKING:
@@ -18,6 +19,8 @@ class Debugging:
         # Import lazily, because importing `pdb` changes how Python reads its input.
         from convoy_worker.script.debugger import Debugger
 
+        # The user may want to save values from the debugger.
+        hook_files.uncover()
         self.debugger = Debugger(self.script.path, shard, terminal)
 
     def close_debugger(self) -> bool:

@@ -64,3 +64,8 @@ def save(script: Script, steps: int, epoch: int, metrics: dict[str, float]) -> N
         script.warn(
             Code.FILE_ACCESS, f"the metrics could not be saved in {folder}: {error.strerror}"
         )
+
+
+def are_saved() -> bool:
+    """Whether a worker with this output folder has saved an evaluation of the job."""
+    return (reports.OUTPUT_FOLDER / FOLDER).is_dir()

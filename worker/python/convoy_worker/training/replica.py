@@ -45,6 +45,7 @@ from convoy_worker.tensors.gpu import digest_on
 from convoy_worker.tensors.kernel_settings import KernelSettings
 from convoy_worker.tensors.packing import Tensors
 from convoy_worker.training import kept_metrics
+from convoy_worker.training.check_files import CheckFiles
 from convoy_worker.training.debugging import Debugging
 from convoy_worker.training.evaluation import Evaluation
 from convoy_worker.training.loss_form import split_result
@@ -54,7 +55,7 @@ from convoy_worker.training.reports import save_images
 AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
 
 
-class Replica(Debugging, ABC):
+class Replica(CheckFiles, Debugging, ABC):
     def __init__(
         self,
         spec: dict[str, Any],
@@ -67,6 +68,7 @@ class Replica(Debugging, ABC):
         only if the data comes from Convoy's own readers instead. `adapt` adds the functions that
         Lightning or Hugging Face supplies; see `frameworks.selection`.
         """
+        self.note_command()
         self.python = spec["python"]
         self.training = spec["training"]
         self.data_shards = self.training["data_shards"] = data_shards
@@ -206,6 +208,7 @@ class Replica(Debugging, ABC):
         datasets.size_hint = size_hint
         self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
         self.steps = script.steps = steps
+        self.cover_hook_files()
         roots = self.build_model()
         script.command_line.warn_if_unread(script.warn)
         self.evaluation = Evaluation(script, self.device)
@@ -314,6 +317,7 @@ class Replica(Debugging, ABC):
         """
         # The evaluation gets the progress of the last step that was completed.
         self.script.provided["progress"] = self.progress(max(steps - 1, 0))
+        self.choose_evaluation_files(steps)
         self.evaluation.begin()
 
     def evaluate(self, source: BatchSource, shard: int, first_sample: int, samples: int) -> None:
@@ -322,9 +326,10 @@ class Replica(Debugging, ABC):
         """
         batch = self.fetch(source)
         self.evaluation.enter_shard(shard)
-        results = self.run_in_eval_mode(
-            lambda model: self.call_evaluate(model, batch), shard, ("evaluate", first_sample)
-        )
+        with self.evaluation_files():
+            results = self.run_in_eval_mode(
+                lambda model: self.call_evaluate(model, batch), shard, ("evaluate", first_sample)
+            )
         self.evaluation.add(results, first_sample, samples)
 
     def report(self, steps: int) -> None:
@@ -355,7 +360,8 @@ class Replica(Debugging, ABC):
 
     def merge_evaluations(self, exports: list[Tensor]) -> list[tuple[str, float]]:
         self.seeder.seed("summarize")
-        results = self.evaluation.merge(exports)
+        with self.evaluation_files():
+            results = self.evaluation.merge(exports)
         self.check_monitors(list(results))
         return list(results.items())
 

@@ -1,0 +1,245 @@
+"""Keeps the files of a Trainer's hooks free of computations that are not part of the job.
+
+Checks run steps and validations that never count, and build ranks again, which repeats the start
+hooks. Such code gets an `Overlay`, in which it finds what it has written. Undoing its writes would
+not do, because other workers may train in the same folder meanwhile.
+"""
+
+import atexit
+import contextlib
+import functools
+import io
+import os
+import shutil
+import sys
+import tempfile
+import threading
+import weakref
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, ClassVar
+
+from convoy_worker.patches import files as patches
+from convoy_worker.script.overlay import Overlay
+
+Prepare = Callable[[Overlay, Path], Path]
+READ: Prepare = Overlay.for_reading
+REPLACE: Prepare = Overlay.for_replacing
+CHANGE: Prepare = Overlay.for_changing
+OVERWRITE: Prepare = functools.partial(Overlay.for_changing, keeps_content=False)
+# What each function does with its first arguments, unless it only reads the first.
+ACCESSES: dict[str, tuple[Prepare | None, ...]] = {
+    **dict.fromkeys(("mkdir", "remove", "unlink"), (REPLACE,)),
+    **dict.fromkeys(("chmod", "rmdir", "setxattr", "truncate", "utime"), (CHANGE,)),
+    **dict.fromkeys(("rename", "replace"), (REPLACE, REPLACE)),
+    "link": (CHANGE, REPLACE),
+    "symlink": (None, REPLACE),
+    "serialize_file": (None, OVERWRITE),
+    "_open_zipfile_writer": (OVERWRITE,),
+}
+FOLDER_OPTIONS = ("dir_fd", "src_dir_fd", "dst_dir_fd")
+
+
+class Files:
+    # The folders that an overlay covers. Without any, all writes are real.
+    roots: tuple[Path, ...] = ()
+    overlay: Overlay | None = None
+    # These keep their real files: the process's forks, and its earlier background threads.
+    pid = 0
+    other_threads: frozenset[int | None] = frozenset()
+    # Has the attribute `is_set` while a thread works on the overlay itself.
+    bypass = threading.local()
+    # The real path of each file object that was opened for writing in an overlay.
+    opened: ClassVar[weakref.WeakKeyDictionary[Any, Path]] = weakref.WeakKeyDictionary()
+    # Ends `discard_until_exit`.
+    until_exit = contextlib.ExitStack()
+
+
+def cover(roots: list[Path]) -> None:
+    Files.roots = tuple(root.absolute() for root in roots)
+
+
+def discarding(scratch: Path | None = None) -> contextlib.AbstractContextManager[None]:
+    """Discards all changes to files. Blocks with the same `scratch` share their changes."""
+    return in_overlay(scratch, keeps_new_files=False)
+
+
+def keeping_only_new_files() -> contextlib.AbstractContextManager[None]:
+    """For hooks that run again, and whose objects go on to train."""
+    return in_overlay(None, keeps_new_files=True)
+
+
+def discard_until_exit(scratch: Path) -> None:
+    """For a process that trains no job."""
+    Files.until_exit.enter_context(in_overlay(scratch, keeps_new_files=False, is_final=True))
+    atexit.register(uncover)
+
+
+def uncover() -> None:
+    """Makes all further writes real."""
+    Files.until_exit.close()
+    Files.roots = ()
+
+
+@contextlib.contextmanager
+def in_overlay(
+    scratch: Path | None, keeps_new_files: bool, is_final: bool = False
+) -> Iterator[None]:
+    if Files.overlay or not Files.roots:
+        yield
+        return
+    with contextlib.ExitStack() as stack:
+        if scratch is None:
+            scratch = Path(tempfile.mkdtemp(prefix="convoy-check-"))
+            stack.callback(remove_scratch, scratch, os.getpid())
+        overlay = Overlay(list(Files.roots), scratch)
+        earlier_files = set(open_files())
+        mute_logs()
+        try:
+            with redirected_to(overlay):
+                yield
+        finally:
+            for file in open_files():
+                file.flush()
+            if keeps_new_files:
+                overlay.publish_new_entries()
+            for file in [] if is_final else open_files():
+                if is_log(file):
+                    reconnect(file)
+                elif file not in earlier_files:
+                    reconnect(file, with_content=keeps_new_files)
+
+
+def remove_scratch(scratch: Path, owner: int) -> None:
+    if os.getpid() == owner:
+        shutil.rmtree(scratch, ignore_errors=True)
+
+
+@contextlib.contextmanager
+def redirected_to(overlay: Overlay) -> Iterator[None]:
+    Files.pid = os.getpid()
+    threads = [thread for thread in threading.enumerate() if "Dummy" not in type(thread).__name__]
+    Files.other_threads = frozenset(thread.ident for thread in threads) - {threading.get_ident()}
+    with contextlib.ExitStack() as stack:
+        for patch in (patches.SYSTEM, patches.TORCH_WRITER, patches.SAFETENSORS):
+            stack.enter_context(patch.wrap(lambda name, call: Wrapper(redirect, name, call)))
+        stack.enter_context(patches.OPEN.wrap(lambda name, call: Wrapper(open_file, name, call)))
+        stack.enter_context(patches.PATH_ACCESSOR.wrap(function_for_paths))
+        Files.overlay = overlay
+        try:
+            yield
+        finally:
+            Files.overlay = None
+
+
+def function_for_paths(name: str, _original: Any) -> Any:
+    return io.open if name == "open" else getattr(os, name)
+
+
+class Wrapper:
+    """Like the function that it replaces, this does not become a method if a class stores it."""
+
+    def __init__(self, run: Callable[..., Any], name: str, original: Callable[..., Any]) -> None:
+        self.run = functools.partial(run, name, original)
+        self.__wrapped__ = original
+        self.__name__ = name
+
+    def __call__(self, *arguments: Any, **options: Any) -> Any:
+        is_other = os.getpid() != Files.pid or threading.get_ident() in Files.other_threads
+        if Files.overlay is None or is_other or hasattr(Files.bypass, "is_set"):
+            return self.__wrapped__(*arguments, **options)
+        return self.run(*arguments, **options)
+
+
+def redirect(name: str, original: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+    # A descriptor of a folder already refers to the overlay.
+    if any(options.get(option) is not None for option in FOLDER_OPTIONS):
+        return original(*arguments, **options)
+    accesses = ACCESSES.get(name, (READ,))
+    if name == "open" and len(arguments) > 1:
+        accesses = (access_for(arguments[1]),)
+    elif name == "lstat" and "rmtree" in sys._getframe(2).f_code.co_name:
+        # `shutil.rmtree` requires that this is the folder which it opens next.
+        accesses = (CHANGE,)
+    paths = [translate(path, access) for path, access in zip(arguments, accesses, strict=False)]
+    return original(*paths, *arguments[len(paths) :], **options)
+
+
+def access_for(flags: int) -> Prepare:
+    if flags & os.O_TRUNC:
+        return OVERWRITE
+    return CHANGE if flags & (os.O_ACCMODE | os.O_CREAT) else read_file_or_change_folder
+
+
+def read_file_or_change_folder(overlay: Overlay, place: Path) -> Path:
+    return overlay.for_changing(place) if place.is_dir() else overlay.for_reading(place)
+
+
+def translate(path: Any, prepare: Prepare | None) -> Any:
+    overlay = Files.overlay
+    if not (overlay and prepare and path and isinstance(path, str | os.PathLike)):
+        return path
+    absolute = Path(os.path.abspath(path))
+    place = overlay.locate(absolute)
+    if place is None:
+        return path
+    Files.bypass.is_set = True
+    try:
+        translated = prepare(overlay, place)
+    finally:
+        del Files.bypass.is_set
+    return path if translated == absolute else str(translated)
+
+
+def open_file(
+    _name: str, original: Callable[..., Any], /, file: Any, *arguments: Any, **options: Any
+) -> Any:
+    if options.get("opener") or not isinstance(file, str | os.PathLike):
+        return original(file, *arguments, **options)
+    # With an opener, the file object keeps the name that the script knows.
+    options["opener"] = lambda name, flags: os.open(name, flags, 0o666)
+    opened = original(file, *arguments, **options)
+    path = Path(os.path.abspath(file))
+    overlay = Files.overlay
+    if opened.writable() and overlay and overlay.locate(path) not in (None, path):
+        Files.opened[opened] = path
+    return opened
+
+
+def open_files() -> list[Any]:
+    files = []
+    for file in list(Files.opened):
+        # A text file raises this once its buffer is detached.
+        with contextlib.suppress(ValueError):
+            if not file.closed:
+                files.append(file)
+    return files
+
+
+def is_log(file: Any) -> bool:
+    """Whether lines can be left out. In a binary file, a gap might make the rest unreadable."""
+    return isinstance(file, io.TextIOBase) and not file.readable()
+
+
+def mute_logs() -> None:
+    for file in filter(is_log, open_files()):
+        file.flush()
+        replace_descriptor(file, os.open(os.devnull, os.O_WRONLY))
+
+
+def reconnect(file: Any, with_content: bool = False) -> None:
+    """Lets a file that is still open continue in the real one."""
+    path = Files.opened[file]
+    path.parent.mkdir(parents=True, exist_ok=True)
+    if with_content:
+        shutil.copyfile(f"/proc/self/fd/{file.fileno()}", path)
+        descriptor = os.open(path, os.O_RDWR)
+        os.lseek(descriptor, os.lseek(file.fileno(), 0, os.SEEK_CUR), os.SEEK_SET)
+    else:
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o666)
+    replace_descriptor(file, descriptor)
+
+
+def replace_descriptor(file: Any, descriptor: int) -> None:
+    os.dup2(descriptor, file.fileno(), inheritable=False)
+    os.close(descriptor)

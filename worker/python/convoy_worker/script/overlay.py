@@ -1,0 +1,116 @@
+"""A private, writable view of some folders, whose changes stay in a scratch folder.
+
+Each *root* has a *mirror* there, which begins as one *placeholder*: a link to the real entry. A
+change first *expands* the folders above it into folders of placeholders, and replaces a file's
+placeholder by a copy. The operating system then performs the change as it would on the real files.
+
+**Invariant:** only `publish_new_entries` changes a root.
+"""
+
+import hashlib
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+# Begins the target of each placeholder, to tell it from the script's own links.
+MARK = "/."
+
+
+class Overlay:
+    def __init__(self, roots: list[Path], scratch: Path) -> None:
+        """`scratch` may have the changes of an earlier process."""
+        self.scratch = scratch
+        self.temporary = Path(tempfile.gettempdir())
+        scratch.mkdir(parents=True, exist_ok=True)
+        # The mirror of each root. Of nested roots, the outer one comes first and is used.
+        self.mirrors: dict[Path, Path] = {}
+        names = {name for root in roots for name in (Path(os.path.abspath(root)), root.resolve())}
+        for root in sorted(names, key=lambda name: len(name.parts)):
+            if not self.locate(root):
+                name = hashlib.sha256(os.fsencode(root.resolve())).hexdigest()[:16]
+                self.mirrors[root] = scratch / name
+                add_placeholders(scratch / name, root)
+
+    def locate(self, path: Path) -> Path | None:
+        """The place of an absolute path in the scratch folder, or None if it is used directly."""
+        if path.is_relative_to(self.scratch):
+            return path
+        for root, mirror in self.mirrors.items():
+            if path.is_relative_to(root) and not self.is_exempt(path, root):
+                return mirror / path.relative_to(root)
+        return None
+
+    def is_exempt(self, path: Path, root: Path) -> bool:
+        """Compilers run other programs on the files in caches and temporary folders."""
+        if self.temporary.is_relative_to(root) and path.is_relative_to(self.temporary):
+            return True
+        top = "".join(path.relative_to(root).parts[:1])
+        return "cache" in top or top == ".triton"
+
+    def descent(self, place: Path) -> list[Path]:
+        """The folders from the mirror down to `place`, and `place` itself."""
+        return [*reversed(place.parents), place][len(self.scratch.parts) :]
+
+    def for_reading(self, place: Path) -> Path:
+        for entry in self.descent(place):
+            if entry.is_symlink() and (target := os.readlink(entry)).startswith(f"{MARK}/"):
+                return Path(target, place.relative_to(entry))
+        return place
+
+    def for_replacing(self, place: Path) -> Path:
+        """Prepares to create, rename or delete the entry itself."""
+        for folder in self.descent(place)[:-1]:
+            expand(folder)
+        return place
+
+    def for_changing(self, place: Path, keeps_content: bool = True) -> Path:
+        """Prepares to write to a file, or within a folder."""
+        self.for_replacing(place)
+        expand(place)
+        if place.is_symlink() and place.is_file():
+            original = place.resolve()
+            place.unlink()
+            if keeps_content:
+                shutil.copyfile(original, place)
+            else:
+                place.touch()
+        return place
+
+    def publish_new_entries(self) -> None:
+        for root, mirror in self.mirrors.items():
+            publish(mirror, root)
+
+
+def is_expanded(place: Path) -> bool:
+    return place.is_dir() and not place.is_symlink()
+
+
+def expand(place: Path) -> None:
+    if place.is_symlink() and place.is_dir():
+        original = place.resolve()
+        place.unlink()
+        place.mkdir()
+        add_placeholders(place, original)
+
+
+def add_placeholders(place: Path, original: Path) -> None:
+    """Adds all that `original` has and `place` lacks."""
+    if not os.path.lexists(place):
+        if os.path.lexists(original):
+            place.symlink_to(f"{MARK}{original}")
+    elif not place.exists():
+        place.unlink()
+    elif is_expanded(place) and original.is_dir():
+        for name in {*os.listdir(original), *os.listdir(place)}:
+            add_placeholders(place / name, original / name)
+
+
+def publish(place: Path, original: Path) -> None:
+    """Copies all that `place` has and `original` lacks."""
+    if is_expanded(place) and not original.is_file():
+        original.mkdir(parents=True, exist_ok=True)
+        for name in os.listdir(place):
+            publish(place / name, original / name)
+    elif place.is_file() and not place.is_symlink() and not os.path.lexists(original):
+        shutil.copyfile(place, original)

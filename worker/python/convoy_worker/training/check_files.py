@@ -1,0 +1,48 @@
+"""The part of a `Replica` that tells `script.hook_files` which files and computations to cover."""
+
+import contextlib
+import sys
+import tempfile
+from pathlib import Path
+
+from convoy_worker.process import pins
+from convoy_worker.script import hook_files
+from convoy_worker.script.script import Script
+from convoy_worker.training import reports
+
+
+class CheckFiles:
+    script: Script
+    # Set during an evaluation before the first step, which only checks the script. Its batches and
+    # its summary share this scratch folder.
+    evaluation_scratch: "tempfile.TemporaryDirectory[str] | None" = None
+
+    def note_command(self) -> None:
+        """Call this before the script gets its own `sys.argv`."""
+        self.command = "".join(sys.argv[2:3])
+
+    def cover_hook_files(self) -> None:
+        """Call this once the script has its data, so that its downloads stay."""
+        call = self.script.trainer_call
+        if not (call and self.script.follows_trainer):
+            return
+        trainer = call.trainer
+        output = trainer.default_root_dir if call.is_lightning else trainer.args.output_dir
+        roots = [Path(root) for root in (Path.cwd(), pins.ORIGINAL, pins.COPY, output) if root]
+        if self.command not in ("check", "replay"):
+            hook_files.cover([*roots, reports.OUTPUT_FOLDER])
+            return
+        # These commands have a temporary output folder, which both processes of a trial share.
+        hook_files.cover(roots)
+        hook_files.discard_until_exit(reports.OUTPUT_FOLDER.absolute() / ".scratch")
+
+    def choose_evaluation_files(self, steps: int) -> None:
+        if self.evaluation_scratch:
+            self.evaluation_scratch.cleanup()
+        is_check = steps == 0 and self.script.follows_trainer
+        self.evaluation_scratch = tempfile.TemporaryDirectory() if is_check else None
+
+    def evaluation_files(self) -> contextlib.AbstractContextManager[None]:
+        if self.evaluation_scratch:
+            return hook_files.discarding(Path(self.evaluation_scratch.name))
+        return contextlib.nullcontext()

@@ -1,0 +1,124 @@
+"""Computations that are not part of a job leave nothing in the files of a Trainer's hooks."""
+
+import concurrent.futures
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+import pytest
+import torch
+from convoy_worker import interface
+from convoy_worker.script import hook_files
+from convoy_worker.training import kept_metrics
+from support.groups import Group, Worker
+
+KEEPS_THE_BEST = """
+import shutil
+import safetensors.torch
+class Best(transformers.TrainerCallback):
+    def on_train_begin(self, args, state, control, **_):
+        Path("run/history").write_text("step\\n")
+    def on_evaluate(self, args, state, control, model, **_):
+        with open("run/history", "a") as file:
+            print(state.global_step, file=file)
+        Path("run/new").mkdir()
+        safetensors.torch.save_file(model.state_dict(), "run/new/weights")
+        shutil.rmtree("run/best", ignore_errors=True)
+        Path("run/new").rename("run/best")
+        safetensors.torch.load_file("run/best/weights")
+        torch.save(state.global_step, "run/step.pt")
+def customize(options):
+    Path("run").mkdir(exist_ok=True)
+    Path("run/download").write_text("data")
+    options["callbacks"] = [Best()]
+"""
+
+
+def contents(folder="run"):
+    return {str(path): path.is_file() and path.read_bytes() for path in Path(folder).rglob("*")}
+
+
+def keeping_the_best(project):
+    project.write("hugging_face_callbacks.py").insert_before("def main():", KEEPS_THE_BEST)
+    python = {"main": True, "edition": 2, "form": "step", "arguments": ["{}"]}
+    return project.set(python=python, training={"epochs": 3, "global_batch": 8, "data_shards": 1})
+
+
+def test_trial_keeps_only_what_the_script_writes_before_training(project, transformers):
+    keeping_the_best(project).validate()
+    assert contents() == {"run/download": b"data"}
+
+
+def test_checks_of_a_worker_leave_the_files_of_the_real_steps(project, transformers):
+    worker = Worker(keeping_the_best(project).spec, None)
+    worker.replica.train_without_peers()
+    checks = interface.create_checks(worker.replica)
+    for step in range(3):
+        worker.train(step, [0], 0)
+    trained = contents()
+    assert trained["run/history"] == b"step\n3\n"
+    checks.check_drift(worker.batch(2, 0), 2, None)
+    worker.replica.sample_metrics()
+    assert contents() == trained
+
+
+def test_worker_that_joins_later_does_not_empty_the_files_of_the_job(project, transformers):
+    group = Group(keeping_the_best(project)).train(3)
+    Path(kept_metrics.FOLDER).mkdir()
+    group.add_worker()
+    assert Path("run/history").read_text() == "step\n3\n"
+
+
+@pytest.fixture
+def run(tmp_path):
+    os.chdir(tmp_path)
+    Path("run/best/inner").mkdir(parents=True)
+    Path("run/best/inner/weights").write_text("real")
+    Path("run/history").write_text("real\n")
+    hook_files.cover([tmp_path])
+
+
+def test_check_sees_its_own_changes_and_leaves_none(run):
+    before = contents()
+    with hook_files.discarding():
+        with open("run/history", "a") as file:
+            file.write("check\n")
+        assert Path(file.name).read_text() == "real\ncheck\n"
+        shutil.copytree("run/best", "run/copy")
+        os.rename("run/best", "run/old")
+        Path("run/old/inner/weights").write_text("check")
+        shutil.rmtree("run/old")
+        with tempfile.NamedTemporaryFile(dir="run", delete=False) as file:
+            torch.save(1, file.name)
+        os.replace(file.name, "run/one.pt")
+        os.symlink("one.pt", "run/latest")
+        assert torch.load("run/latest") == 1
+        assert sorted(os.listdir("run")) == ["copy", "history", "latest", "one.pt"]
+        assert Path("run/copy/inner/weights").read_text() == "real"
+    with hook_files.discarding():
+        shutil.rmtree("run")
+        assert not Path("run/history").exists()
+    assert contents() == before
+
+
+def test_background_thread_writes_real_files_during_a_check(run):
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        pool.submit(int).result()
+        with hook_files.discarding():
+            pool.submit(Path("run/history").write_text, "later").result()
+    assert Path("run/history").read_text() == "later"
+
+
+def test_log_that_a_start_hook_opens_again_gets_only_real_lines(run):
+    with hook_files.keeping_only_new_files():
+        log = Path("run/history").open("w")  # noqa: SIM115 - it outlasts the block
+        log.write("header\n")
+        Path("run/new").write_text("new")
+    with log:
+        log.write("first\n")
+        with hook_files.discarding():
+            log.write("check\n")
+        log.write("second\n")
+    assert Path("run/history").read_text() == "real\nfirst\nsecond\n"
+    assert Path("run/new").read_text() == "new"
