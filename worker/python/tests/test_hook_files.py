@@ -1,6 +1,7 @@
 """Computations that are not part of a job leave nothing in the files of a Trainer's hooks."""
 
 import concurrent.futures
+import importlib
 import os
 import shutil
 import tempfile
@@ -50,6 +51,12 @@ def test_trial_keeps_only_what_the_script_writes_before_training(project, transf
     assert contents() == {"run/download": b"data"}
 
 
+def test_native_library_that_misses_a_temporary_folder_gets_a_hint(project, transformers):
+    code = "        import sqlite3; sqlite3.connect('run/best/scores.db')"
+    keeping_the_best(project).insert_before("        torch.save(state.global_step", code)
+    assert "create it before the training call too" in project.error()
+
+
 def test_checks_of_a_worker_leave_the_files_of_the_real_steps(project, transformers):
     worker = Worker(keeping_the_best(project).spec, None)
     worker.replica.train_without_peers()
@@ -68,6 +75,13 @@ def test_worker_that_joins_later_does_not_empty_the_files_of_the_job(project, tr
     Path(kept_metrics.FOLDER).mkdir()
     group.add_worker()
     assert Path("run/history").read_text() == "step\n3\n"
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_only_the_first_shard_writes_after_an_evaluation(project, transformers, workers):
+    Group(keeping_the_best(project).set(training={"data_shards": 2}), workers).train(6)
+    assert Path("run/history").read_text() == "step\n3\n6\n"
+    assert sorted(os.listdir("run")) == ["best", "download", "history", "step.pt"]
 
 
 @pytest.fixture
@@ -99,6 +113,32 @@ def test_check_sees_its_own_changes_and_leaves_none(run):
     with hook_files.discarding():
         shutil.rmtree("run")
         assert not Path("run/history").exists()
+    assert contents() == before
+
+
+def test_duplicate_hook_succeeds_while_the_first_shard_changes_the_same_files(run):
+    with hook_files.discarding_if(True), concurrent.futures.ThreadPoolExecutor(1) as first_shard:
+        Path("run/best").mkdir()
+        first_shard.submit(os.rename, "run/best", "run/moved").result()
+        first_shard.submit(os.remove, "run/history").result()
+        Path("run/best/inner/weights").write_text("duplicate")
+        Path("run/history").write_text("duplicate")
+        os.remove("run/earlier.pt")
+        shutil.rmtree("run/earlier")
+    assert os.listdir("run") == ["moved"]
+    assert Path("run/moved/inner/weights").read_text() == "real"
+
+
+def test_tokenizer_is_saved_only_in_the_check(run, transformers):
+    tokenizers = importlib.import_module("tokenizers")
+    backend = tokenizers.Tokenizer(tokenizers.models.BPE())
+    tokenizer = transformers.PreTrainedTokenizerFast(tokenizer_object=backend)
+    Path("run/tokenizer.json").write_text("real")
+    before = contents()
+    with hook_files.discarding():
+        for folder in ("run", "run/new"):
+            tokenizer.save_pretrained(folder)
+            assert "BPE" in Path(folder, "tokenizer.json").read_text()
     assert contents() == before
 
 

@@ -383,3 +383,15 @@ OPTIONS["num_sanity_val_steps"] = 0"""
             group.step()
     assert group.step_metrics()
     assert Path("data/rates").read_text() == "0 0.08\n1 0.064\n2 0.0512\n"
+
+
+def test_split_script_for_one_device_writes_each_validation_once(project):
+    code = """
+def note(trainer, _module):
+    if trainer.is_global_zero and not trainer.sanity_checking:
+        with open("data/validations", "a") as file:
+            file.write(f"{trainer.current_epoch} ")
+OPTIONS["callbacks"] += [callbacks.LambdaCallback(on_validation_end=note, on_train_epoch_end=note)]
+"""
+    Group(write(project, code, shards=2)).train(6)
+    assert Path("data/validations").read_text() == "0 0 "

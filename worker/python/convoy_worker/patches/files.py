@@ -29,3 +29,9 @@ SAFETENSORS = Patch(
     ("safe_open", "serialize_file"),
     is_optional=True,
 )
+TOKENIZER = Patch(
+    versions.TRANSFORMERS,
+    REASON,
+    ("transformers.tokenization_utils_base",),
+    ("PreTrainedTokenizerBase.save_pretrained",),
+)

@@ -298,7 +298,7 @@ class RankReplica(TrainerLoopReplica):
         is_real = self.is_training and not works[0].local.rank.is_shadow
         files = contextlib.nullcontext() if is_real else hook_files.discarding()
         try:
-            with files, self.kernels.strict_determinism():
+            with files, hook_files.explaining_missing_folders(), self.kernels.strict_determinism():
                 results = Lockstep(tasks, peers).run()
         except BaseException:
             # Free the interrupted ranks, so that `get` builds new ones. A restore would not reset

@@ -9,7 +9,9 @@ import atexit
 import contextlib
 import functools
 import io
+import operator
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -20,6 +22,8 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from convoy_worker.patches import files as patches
+from convoy_worker.process.errors import noting
+from convoy_worker.process.known_errors import Note
 from convoy_worker.script.overlay import Overlay
 
 Prepare = Callable[[Overlay, Path], Path]
@@ -37,13 +41,26 @@ ACCESSES: dict[str, tuple[Prepare | None, ...]] = {
     "serialize_file": (None, OVERWRITE),
     "_open_zipfile_writer": (OVERWRITE,),
 }
+# The errors that a rank ignores in `discarding_if`, since rank 0 may have made the same change.
+CONFLICTS: dict[str, type[OSError]] = {
+    **dict.fromkeys(("remove", "rename", "replace", "rmdir", "unlink"), OSError),
+    **dict.fromkeys(("link", "mkdir", "symlink"), FileExistsError),
+}
 FOLDER_OPTIONS = ("dir_fd", "src_dir_fd", "dst_dir_fd")
+MISSING_FILE = re.compile("no such file|does not exist|unable to open", re.IGNORECASE)
+MISSING_FOLDER_NOTE = Note(
+    "in a check, new folders are temporary, and exist only for Python's own file functions",
+    ["if a hook creates this folder, create it before the training call too"],
+)
 
 
 class Files:
     # The folders that an overlay covers. Without any, all writes are real.
     roots: tuple[Path, ...] = ()
-    overlay: Overlay | None = None
+    # The overlay of each thread, or under None that of the whole process.
+    overlays: ClassVar[dict[int | None, Overlay]] = {}
+    # Removes the patches when the last overlay ends.
+    patches = contextlib.ExitStack()
     # These keep their real files: the process's forks, and its earlier background threads.
     pid = 0
     other_threads: frozenset[int | None] = frozenset()
@@ -69,6 +86,15 @@ def keeping_only_new_files() -> contextlib.AbstractContextManager[None]:
     return in_overlay(None, keeps_new_files=True)
 
 
+def discarding_if(is_duplicate: bool) -> contextlib.AbstractContextManager[None]:
+    """For hooks in a step that do the same on every rank, of which only rank 0 should write. This
+    affects only the calling thread, since the ranks take turns.
+    """
+    if not is_duplicate:
+        return contextlib.nullcontext()
+    return in_overlay(None, keeps_new_files=False, thread=threading.get_ident())
+
+
 def discard_until_exit(scratch: Path) -> None:
     """For a process that trains no job."""
     Files.until_exit.enter_context(in_overlay(scratch, keeps_new_files=False, is_final=True))
@@ -83,9 +109,9 @@ def uncover() -> None:
 
 @contextlib.contextmanager
 def in_overlay(
-    scratch: Path | None, keeps_new_files: bool, is_final: bool = False
+    scratch: Path | None, keeps_new_files: bool, is_final: bool = False, thread: int | None = None
 ) -> Iterator[None]:
-    if Files.overlay or not Files.roots:
+    if current_overlay() or not Files.roots:
         yield
         return
     with contextlib.ExitStack() as stack:
@@ -94,9 +120,11 @@ def in_overlay(
             stack.callback(remove_scratch, scratch, os.getpid())
         overlay = Overlay(list(Files.roots), scratch)
         earlier_files = set(open_files())
-        mute_logs()
+        # Otherwise another rank may write to its log before this block ends.
+        if thread is None:
+            mute_logs()
         try:
-            with redirected_to(overlay):
+            with redirected_to(overlay, thread):
                 yield
         finally:
             for file in open_files():
@@ -110,26 +138,69 @@ def in_overlay(
                     reconnect(file, with_content=keeps_new_files)
 
 
+@contextlib.contextmanager
+def explaining_missing_folders() -> Iterator[None]:
+    """Use this inside the overlay, if there is one."""
+    try:
+        yield
+    except Exception as error:
+        # Python's own errors name their file.
+        is_native = not getattr(error, "filename", None) and MISSING_FILE.search(str(error))
+        with noting(MISSING_FOLDER_NOTE if is_native and Files.overlays else None):
+            raise
+
+
 def remove_scratch(scratch: Path, owner: int) -> None:
     if os.getpid() == owner:
         shutil.rmtree(scratch, ignore_errors=True)
 
 
 @contextlib.contextmanager
-def redirected_to(overlay: Overlay) -> Iterator[None]:
+def redirected_to(overlay: Overlay, thread: int | None) -> Iterator[None]:
+    if not Files.overlays:
+        install_patches()
+    Files.overlays[thread] = overlay
+    try:
+        yield
+    finally:
+        del Files.overlays[thread]
+        if not Files.overlays:
+            Files.patches.close()
+
+
+def install_patches() -> None:
     Files.pid = os.getpid()
     threads = [thread for thread in threading.enumerate() if "Dummy" not in type(thread).__name__]
     Files.other_threads = frozenset(thread.ident for thread in threads) - {threading.get_ident()}
-    with contextlib.ExitStack() as stack:
-        for patch in (patches.SYSTEM, patches.TORCH_WRITER, patches.SAFETENSORS):
-            stack.enter_context(patch.wrap(lambda name, call: Wrapper(redirect, name, call)))
-        stack.enter_context(patches.OPEN.wrap(lambda name, call: Wrapper(open_file, name, call)))
-        stack.enter_context(patches.PATH_ACCESSOR.wrap(function_for_paths))
-        Files.overlay = overlay
-        try:
-            yield
-        finally:
-            Files.overlay = None
+    for patch in (patches.SYSTEM, patches.TORCH_WRITER, patches.SAFETENSORS):
+        Files.patches.enter_context(patch.wrap(functools.partial(Wrapper, redirect)))
+    Files.patches.enter_context(patches.OPEN.wrap(functools.partial(Wrapper, open_file)))
+    Files.patches.enter_context(patches.TOKENIZER.wrap(saving_tokenizer))
+    Files.patches.enter_context(patches.PATH_ACCESSOR.wrap(function_for_paths))
+
+
+def current_overlay() -> Overlay | None:
+    thread = threading.get_ident()
+    if os.getpid() != Files.pid or hasattr(Files.bypass, "is_set"):
+        return None
+    shared = None if thread in Files.other_threads else Files.overlays.get(None)
+    return Files.overlays.get(thread, shared)
+
+
+def saving_tokenizer(_name: str, original: Callable[..., Any]) -> Callable[..., Any]:
+    def save(tokenizer: Any, save_directory: Any, *arguments: Any, **options: Any) -> Any:
+        folder = translate(save_directory, change_tokenizer_files)
+        return original(tokenizer, folder, *arguments, **options)
+
+    return save
+
+
+def change_tokenizer_files(overlay: Overlay, folder: Path) -> Path:
+    """Rust would write through their placeholders."""
+    for file in overlay.ensure_folder(folder).iterdir():
+        if file.suffix in (".json", ".model", ".txt"):
+            overlay.for_changing(file)
+    return folder
 
 
 def function_for_paths(name: str, _original: Any) -> Any:
@@ -145,8 +216,7 @@ class Wrapper:
         self.__name__ = name
 
     def __call__(self, *arguments: Any, **options: Any) -> Any:
-        is_other = os.getpid() != Files.pid or threading.get_ident() in Files.other_threads
-        if Files.overlay is None or is_other or hasattr(Files.bypass, "is_set"):
+        if current_overlay() is None:
             return self.__wrapped__(*arguments, **options)
         return self.run(*arguments, **options)
 
@@ -155,14 +225,24 @@ def redirect(name: str, original: Callable[..., Any], /, *arguments: Any, **opti
     # A descriptor of a folder already refers to the overlay.
     if any(options.get(option) is not None for option in FOLDER_OPTIONS):
         return original(*arguments, **options)
+    is_duplicate = threading.get_ident() in Files.overlays
     accesses = ACCESSES.get(name, (READ,))
     if name == "open" and len(arguments) > 1:
         accesses = (access_for(arguments[1]),)
     elif name == "lstat" and "rmtree" in sys._getframe(2).f_code.co_name:
         # `shutil.rmtree` requires that this is the folder which it opens next.
-        accesses = (CHANGE,)
+        accesses = (Overlay.ensure_folder if is_duplicate else CHANGE,)
+    elif name == "mkdir" and is_duplicate:
+        accesses = (Overlay.ensure_folder,)
+    if is_duplicate and accesses[-1] is OVERWRITE:
+        accesses = (*accesses[:-1], Overlay.for_overwriting_anywhere)
     paths = [translate(path, access) for path, access in zip(arguments, accesses, strict=False)]
-    return original(*paths, *arguments[len(paths) :], **options)
+    try:
+        return original(*paths, *arguments[len(paths) :], **options)
+    except CONFLICTS.get(name, ()):
+        if is_duplicate and any(map(operator.is_not, paths, arguments)):
+            return None
+        raise
 
 
 def access_for(flags: int) -> Prepare:
@@ -176,7 +256,7 @@ def read_file_or_change_folder(overlay: Overlay, place: Path) -> Path:
 
 
 def translate(path: Any, prepare: Prepare | None) -> Any:
-    overlay = Files.overlay
+    overlay = current_overlay()
     if not (overlay and prepare and path and isinstance(path, str | os.PathLike)):
         return path
     absolute = Path(os.path.abspath(path))
@@ -200,7 +280,7 @@ def open_file(
     options["opener"] = lambda name, flags: os.open(name, flags, 0o666)
     opened = original(file, *arguments, **options)
     path = Path(os.path.abspath(file))
-    overlay = Files.overlay
+    overlay = current_overlay()
     if opened.writable() and overlay and overlay.locate(path) not in (None, path):
         Files.opened[opened] = path
     return opened

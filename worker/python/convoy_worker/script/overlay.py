@@ -4,9 +4,11 @@ Each *root* has a *mirror* there, which begins as one *placeholder*: a link to t
 change first *expands* the folders above it into folders of placeholders, and replaces a file's
 placeholder by a copy. The operating system then performs the change as it would on the real files.
 
-**Invariant:** only `publish_new_entries` changes a root.
+**Invariant:** only `publish_new_entries` changes a root. Another process may do so at any time, so
+a placeholder may lose its target.
 """
 
+import contextlib
 import hashlib
 import os
 import shutil
@@ -67,15 +69,25 @@ class Overlay:
     def for_changing(self, place: Path, keeps_content: bool = True) -> Path:
         """Prepares to write to a file, or within a folder."""
         self.for_replacing(place)
-        expand(place)
-        if place.is_symlink() and place.is_file():
+        if place.is_dir():
+            expand(place)
+        elif place.is_symlink():
             original = place.resolve()
             place.unlink()
-            if keeps_content:
-                shutil.copyfile(original, place)
-            else:
-                place.touch()
+            with contextlib.suppress(FileNotFoundError):
+                shutil.copyfile(original if keeps_content else os.devnull, place)
         return place
+
+    def ensure_folder(self, place: Path) -> Path:
+        self.for_changing(place)
+        if not place.exists():
+            place.mkdir(parents=True)
+        return place
+
+    def for_overwriting_anywhere(self, place: Path) -> Path:
+        """Prepares to write a new content, even if the file's folder is gone."""
+        self.ensure_folder(place.parent)
+        return self.for_changing(place, keeps_content=False)
 
     def publish_new_entries(self) -> None:
         for root, mirror in self.mirrors.items():
@@ -87,7 +99,7 @@ def is_expanded(place: Path) -> bool:
 
 
 def expand(place: Path) -> None:
-    if place.is_symlink() and place.is_dir():
+    if place.is_symlink() and not place.is_file():
         original = place.resolve()
         place.unlink()
         place.mkdir()
@@ -102,7 +114,10 @@ def add_placeholders(place: Path, original: Path) -> None:
     elif not place.exists():
         place.unlink()
     elif is_expanded(place) and original.is_dir():
-        for name in {*os.listdir(original), *os.listdir(place)}:
+        names = set(os.listdir(place))
+        with contextlib.suppress(FileNotFoundError):
+            names.update(os.listdir(original))
+        for name in names:
             add_placeholders(place / name, original / name)
 
 

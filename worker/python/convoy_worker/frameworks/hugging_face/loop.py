@@ -30,6 +30,7 @@ from convoy_worker.frameworks.step_log import StepLog
 from convoy_worker.patches import hugging_face as patches
 from convoy_worker.patches import replacing
 from convoy_worker.ranks.libraries.accelerate import showing_ranks
+from convoy_worker.script import hook_files
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.training.progress import Progress
@@ -111,7 +112,7 @@ class Loop:
             trainer.control.should_log = True
         self.follow_control(step)
         if (step + 1) % self.steps_per_pass == 0 or trainer.control.should_training_stop:
-            self.send("on_epoch_end")
+            self.end_epoch()
             self.follow_control(step)
         elif trainer.control.should_epoch_stop:
             self.script.refuse_unless_accepted("should_epoch_stop", EPOCH_STOP_CHANGE)
@@ -145,11 +146,15 @@ class Loop:
             self.record.started_epoch = epoch
             self.send("on_epoch_begin")
 
+    def end_epoch(self) -> None:
+        with hook_files.discarding_if(Rank.current.index > 0):
+            self.send("on_epoch_end")
+
     def end_skipped_epoch(self, steps: int) -> None:
         """Ends the previous epoch, whose last step Convoy has skipped."""
         self.grad_norm = self.learning_rate = None
         self.set_position(steps)
-        self.send("on_epoch_end")
+        self.end_epoch()
         self.follow_control(steps - 1)
         self.reporter.begin_step()
 
@@ -237,16 +242,17 @@ class Loop:
         has_requests = any(getattr(trainer.control, name) for name in REQUESTS)
         # Without a start time, the Trainer logs no speed.
         trial = start_time = None
-        trainer._maybe_log_save_evaluate(
-            trainer._tr_loss,
-            self.grad_norm,
-            trainer.model_wrapped,
-            trial,
-            step // self.steps_per_pass,
-            self.ignored_keys,
-            start_time,
-            **({"learning_rate": self.learning_rate} if LOGS_USED_RATE else {}),
-        )
+        with hook_files.discarding_if(has_requests and Rank.current.index > 0):
+            trainer._maybe_log_save_evaluate(
+                trainer._tr_loss,
+                self.grad_norm,
+                trainer.model_wrapped,
+                trial,
+                step // self.steps_per_pass,
+                self.ignored_keys,
+                start_time,
+                **({"learning_rate": self.learning_rate} if LOGS_USED_RATE else {}),
+            )
         if has_requests:
             self.agree()
 

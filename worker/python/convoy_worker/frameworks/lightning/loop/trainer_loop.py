@@ -34,6 +34,7 @@ from convoy_worker.frameworks.step_log import StepLog
 from convoy_worker.patches import replacing
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.evaluation import run_alone
+from convoy_worker.script import hook_files
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.training.progress import Progress
 
@@ -218,8 +219,14 @@ class TrainerLoop:
                 # A script turns off the sanity check if its hooks need all samples.
                 is_short = self.script.is_trial and trainer.num_sanity_val_steps > 0
                 stack.enter_context(self.validation.watching(is_short))
+                stack.enter_context(self.writing_once())
                 self.seeder.seed("validation", self.step_number)
             self.epoch_loop.on_advance_end(OneBatch(None, ends_epoch=False))
+
+    def writing_once(self) -> contextlib.AbstractContextManager[None]:
+        """In a script for one device, every rank passes the test of `is_global_zero`."""
+        is_duplicate = Rank.current.index > 0 and not self.strategy.is_distributed
+        return hook_files.discarding_if(is_duplicate)
 
     def end_epoch(self) -> None:
         with contextlib.ExitStack() as stack:
@@ -227,6 +234,7 @@ class TrainerLoop:
                 merge_training_results(self.trainer)
                 stack.enter_context(averaging_final_results(self.trainer))
             stack.enter_context(self.validation.keeping_results_whole())
+            stack.enter_context(self.writing_once())
             self.seeder.seed("end of an epoch", self.step_number)
             self.fit_loop.on_advance_end()
         # All results have been reset, and are created again when they are next logged.
