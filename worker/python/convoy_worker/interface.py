@@ -6,6 +6,7 @@ import json
 
 from convoy_worker import finishing
 from convoy_worker.data.datasets import BatchSource
+from convoy_worker.diagnostics import check_output
 from convoy_worker.diagnostics.checks import Checks
 from convoy_worker.diagnostics.profiler import Profiler
 from convoy_worker.diagnostics.trial import Trial
@@ -27,7 +28,9 @@ def import_script(
     comes from Convoy's own readers.
     """
     replica_type = RankReplica if has_ranks else LossReplica
-    return replica_type(json.loads(spec_json), on_gpu, classes, data_shards, adapt)
+    replica = replica_type(json.loads(spec_json), on_gpu, classes, data_shards, adapt)
+    check_output.end_import()
+    return replica
 
 
 def finish_script(spec_json: str, result_json: str, on_gpu: bool) -> int:

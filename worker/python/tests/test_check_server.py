@@ -228,6 +228,24 @@ def test_check_removes_only_the_log_folders_that_it_has_created(project, lightni
     assert Path("data/download/version_1").is_dir()
 
 
+def test_each_line_of_output_appears_once_and_not_for_a_draft_of_the_spec(project):
+    project.tiny(
+        "import os",
+        "from convoy_worker.process.needed_keys import need",
+        "print('banner', flush=True)",
+        "print(f'\\rLoading: 100%|#| {os.getpid()}it/s', flush=True)",
+        "need('training.seed', 1)",
+        "is_draft = not os.path.exists('data/started')",
+        "open('data/started', 'w').close()",
+        "def model(build=model):",
+        "    print('of the draft' if is_draft else 'of the final spec', flush=True)",
+        "    return build()",
+    )
+    assert serve(project, "--choose=training.seed", "") == [0, 0, 0], OUTPUT.read_text()
+    lines = [line.partition(":")[0] for line in OUTPUT.read_text().split("\n") if line]
+    assert lines == ["banner", "Loading", "of the final spec"]
+
+
 def test_server_loads_without_torch():
     for name in [name for name in sys.modules if name.startswith("convoy_worker.")]:
         del sys.modules[name]

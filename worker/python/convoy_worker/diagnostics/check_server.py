@@ -10,9 +10,11 @@ If the libraries leave the server unfit for forking, as by initialising CUDA, ea
 Python instead.
 """
 
+import argparse
 import atexit
 import ctypes
 import importlib
+import json
 import os
 import socket
 import sys
@@ -23,7 +25,7 @@ from typing import NoReturn
 
 import convoy_native
 
-from convoy_worker.diagnostics import log_folders
+from convoy_worker.diagnostics import check_output, log_folders
 from convoy_worker.diagnostics.source_scan import Prologue
 from convoy_worker.process.lifecycle import (
     START_ENVIRONMENT,
@@ -45,6 +47,7 @@ PADDED_BYTES = range(1, 1024, 16)
 
 class Server:
     can_fork = False
+    relay = check_output.Relay()
     # In a fork: the socket through which `hand_over` reaches the server.
     connection: socket.socket | None = None
     # In a fork: see `randomize_addresses`.
@@ -154,8 +157,11 @@ def fork_and_wait() -> tuple[int | None, int | None]:
     """
     server = os.getpid()
     server_end, child_end = socket.socketpair()
+    output, child_output = os.pipe()
     child = os.fork()
     if child == 0:
+        os.close(output)
+        check_output.connect(child_output)
         convoy_native.die_with_parent(server)
         server_end.close()
         Server.connection = child_end
@@ -165,14 +171,28 @@ def fork_and_wait() -> tuple[int | None, int | None]:
         log_folders.watch()
         atexit.register(log_folders.remove)
         return None, None
+    os.close(child_output)
+    status = Server.relay.relay_until_exit(output, child)
+    os.close(output)
+    Server.relay.end_process(is_draft(), has_failed=status != 0)
     with server_end, child_end:
-        _, status = os.waitpid(child, 0)
         server_end.setblocking(False)
         try:
             _, files, _, _ = socket.recv_fds(server_end, 1, 1)
         except BlockingIOError:
             return status, None
     return status, files[0]
+
+
+def is_draft() -> bool:
+    """Whether the latest round has asked for other values in the spec."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--report", type=Path)
+    report = parser.parse_known_args()[0].report
+    try:
+        return bool(json.loads(report.read_bytes()).get("needed_keys"))
+    except (OSError, ValueError):
+        return False
 
 
 def randomize_addresses() -> None:
