@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from convoy_worker.patches import files as patches
+from convoy_worker.patches import replacing
 from convoy_worker.process.errors import noting
 from convoy_worker.process.known_errors import Note
 from convoy_worker.script.overlay import Overlay
@@ -64,7 +65,7 @@ class Files:
     # These keep their real files: the process's forks, and its earlier background threads.
     pid = 0
     other_threads: frozenset[int | None] = frozenset()
-    # Has the attribute `is_set` while a thread works on the overlay itself.
+    # Has the attribute `is_set` while a thread uses the real files despite an overlay.
     bypass = threading.local()
     # The real path of each file object that was opened for writing in an overlay.
     opened: ClassVar[weakref.WeakKeyDictionary[Any, Path]] = weakref.WeakKeyDictionary()
@@ -93,6 +94,13 @@ def discarding_if(is_duplicate: bool) -> contextlib.AbstractContextManager[None]
     if not is_duplicate:
         return contextlib.nullcontext()
     return in_overlay(None, keeps_new_files=False, thread=threading.get_ident())
+
+
+def on_own_samples() -> contextlib.AbstractContextManager[None]:
+    """Suspends `discarding_if` for work that no other rank does."""
+    if threading.get_ident() in Files.overlays:
+        return replacing(Files.bypass, is_set=True)
+    return contextlib.nullcontext()
 
 
 def discard_until_exit(scratch: Path) -> None:
@@ -263,11 +271,8 @@ def translate(path: Any, prepare: Prepare | None) -> Any:
     place = overlay.locate(absolute)
     if place is None:
         return path
-    Files.bypass.is_set = True
-    try:
+    with replacing(Files.bypass, is_set=True):
         translated = prepare(overlay, place)
-    finally:
-        del Files.bypass.is_set
     return path if translated == absolute else str(translated)
 
 

@@ -20,6 +20,7 @@ from convoy_worker.frameworks.hugging_face.customization import overridden_metho
 from convoy_worker.frameworks.hugging_face.outputs import copy_to_host
 from convoy_worker.patches import hugging_face as patches
 from convoy_worker.patches import replacing
+from convoy_worker.script import hook_files
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.state.encoding import Decoder, Encoder
@@ -127,7 +128,9 @@ class SplitEvaluation:
             if ranks[number % len(ranks)] == Rank.current.index:
                 self.script.note_validation_batch()
                 self.seeder.seed("evaluation", number)
-                own[number] = self.predict_one(load_batch(dataloader, keys), predict)
+                is_divided = len(ranks) > 1
+                with hook_files.on_own_samples() if is_divided else contextlib.nullcontext():
+                    own[number] = self.predict_one(load_batch(dataloader, keys), predict)
         everything = gather_entries(own) if len(ranks) > 1 else own
         return [Prediction(*everything[number]) for number in sorted(everything)]
 
