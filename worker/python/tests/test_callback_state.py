@@ -12,7 +12,10 @@ import pytest
 import torch
 from convoy_worker.distributed.rank import Rank, World
 from convoy_worker.frameworks.callback_state import load_rank_zero
+from convoy_worker.process.errors import StateMismatch
 from convoy_worker.process.job_code import Job
+from convoy_worker.ranks.tracking.baseline import Baseline, Scope
+from convoy_worker.ranks.tracking.decoding import ObjectDecoder
 from convoy_worker.tensors.packing import unpack
 from support.groups import Group, ScriptFailed, Worker
 from support.projects import assert_contains
@@ -67,6 +70,7 @@ import collections, dataclasses, enum, pathlib, random, numpy
 Pair = collections.namedtuple('Pair', 'first second')
 class Phase(enum.Enum):
     LATE = 1
+Parts = enum.Flag('Parts', 'HEAD NECK BODY')
 @dataclasses.dataclass(slots=True)
 class Meter:
     total: float = 0.0
@@ -90,6 +94,7 @@ class Callback(Hook):
             self.alias = self.lists['first']
             self.kinds = [Pair(Phase.LATE, pathlib.Path('a')), {1, 'a'}, torch.Size([2]), Meter()]
             self.kinds += [torch.float16, range(3), collections.deque([1], 1), torch.relu]
+            self.parts = Parts.HEAD | Parts.BODY
             self.generators = [random.Random(1), numpy.random.default_rng(1)]
             self.generators.append(numpy.random.RandomState(1))
             self.torch = torch.Generator().manual_seed(1)
@@ -195,11 +200,11 @@ Callback = build(model)
 """
 CALLBACKS["compiled layers"] = """
 model[0].compile(backend='aot_eager')
-def scaled_by(network):
-    return lambda _, inputs, output: output * (1 + network[0].bias.detach().mean())
-model[3].register_forward_hook(scaled_by(model))
+def scaled_by(layer):
+    return lambda _, inputs, output: output * (1 + layer.bias.detach().mean())
+model[3].register_forward_hook(scaled_by(model[0]))
 model[3] = torch.compile(model[3], backend='aot_eager')
-nn.utils.parametrizations.weight_norm(model[1], dim=0).register_forward_hook(scaled_by(model))
+nn.utils.parametrizations.weight_norm(model[1], dim=0).register_forward_hook(scaled_by(model[0]))
 Callback = Hook
 """
 CALLBACKS["own state_dict"] = """
@@ -215,6 +220,47 @@ class Callback(Hook):
     def after(self, trainer):
         self.position += 1
         trainer.factor = 1 / next(self.factors)
+"""
+CALLBACKS["ids"] = """
+class Callback(Hook):
+    def __init__(self):
+        self.decayed = {id(model[0].weight)}
+    def after(self, trainer):
+        if trainer.step == 2:
+            self.late = [id(model[3])]
+        assert id(model[0].weight) in self.decayed
+        assert trainer.step < 2 or self.late == [id(model[3])]
+"""
+CALLBACKS["set of layers"] = """
+model[2] = nn.Sequential(*[nn.Dropout(0.0) for _ in range(9)])
+model.scheduled = set(model[2])
+class Callback(Hook):
+    def before(self, trainer):
+        model[2][trainer.step].p += 0.1
+"""
+CALLBACKS["slices"] = """
+class Callback(Hook):
+    def start(self, trainer):
+        self.early = torch.zeros(6)
+    def after(self, trainer):
+        if trainer.step == 2:
+            late = torch.zeros(2, 3)
+            self.first = [self.early[2:], model[0].weight.detach()[1], late[1:, 1], late[0]]
+            self.late = late
+        if trainer.step >= 2:
+            self.early += 1
+            self.late += 1
+            trainer.factor = 1 + sum(part.sum().item() for part in self.first) / 50
+"""
+CALLBACKS["scaler"] = """
+class Callback(Hook):
+    def __init__(self):
+        self.scaler = object.__new__(torch.cuda.amp.GradScaler)
+        torch.amp.GradScaler.__init__(self.scaler, 'cpu', init_scale=1.0)
+    def after(self, trainer):
+        self.scaler.scale(trainer.loss)
+        self.scaler.update(self.scaler.get_scale() + 1)
+        assert self.scaler.get_scale() == trainer.step + 2
 """
 METRICS = """
 import torchmetrics
@@ -260,6 +306,7 @@ REFUSED = {
     "changes the class of model.0": (
         "nn.utils.parametrize.register_parametrization(model[0], 'weight', nn.Tanh())"
     ),
+    "a step changes Callback.meters": "next(iter(self.meters)).total = 1",
     "a hook of a parameter": "model[0].bias.register_hook(lambda gradient: gradient)",
     "a parameter that the model did not have": (
         "trainer.sgd.param_groups[0]['params'].append(nn.Parameter(torch.ones(1)))"
@@ -277,6 +324,7 @@ def with_before(code):
 class Callback(Hook):
     def __init__(self):
         self.factors = (index for index in range(9))
+        self.meters = {{Hook(), Hook()}}
     def before(self, trainer):
         {code}"""
 
@@ -337,8 +385,69 @@ def test_long_check_finds_a_log_that_a_new_rank_would_lack(project):
 
 
 def test_hook_that_changes_the_dataset_is_refused(project):
-    write(project, with_before("trainer.data.scale += trainer.step"))
-    assert_contains(json.dumps(project.validate()), "a hook changes Points.scale", "changed_data")
+    code = "points.scale += 1; points.kept = [1]; points.transform = abs; fill_cache()"
+    data = """
+points.kept = [0]
+points.transform = points.cache = None
+def fill_cache():
+    points.cache = points.cache or {0: 1}"""
+    write(project, data, with_before(code))
+    refusal = json.dumps(project.validate()["refusal"])
+    assert_contains(refusal, "Points.scale", "Points.kept", "Points.transform", "changed_data")
+    assert "Points.cache" not in refusal
+
+
+def test_accepted_change_of_the_dataset_stays_within_its_rank_and_step(project):
+    code = """
+class Callback(Hook):
+    def before(self, trainer):
+        points.scale += 1
+    def after(self, trainer):
+        assert points.scale == 2"""
+    write(project, code).set(python={"accept": ["changed_data"]})
+    assert Group(project).train(2).digest() == Group(project, workers=2).train(2).digest()
+
+
+def write_package(tmp_path_factory):
+    """Returns code that installs `late_package`, outside the job's folder."""
+    folder = tmp_path_factory.mktemp("packages")
+    (folder / "late_package.py").write_text("class Meter: pass")
+    return f"import sys; sys.path.append({str(folder)!r})"
+
+
+def test_long_new_worker_imports_a_package_that_only_a_hook_imports(project, tmp_path_factory):
+    code = "import late_package; self.meter = late_package.Meter()"
+    assert_new_workers_change_nothing(
+        write(project, write_package(tmp_path_factory), with_before(code))
+    )
+
+
+def test_object_of_a_package_that_a_state_may_not_name_is_refused(project, tmp_path_factory):
+    code = "self.meter = __import__('late_package').Meter()"
+    with pytest.raises(ScriptFailed, match="Meter into Callback.meter"):
+        Group(write(project, write_package(tmp_path_factory), with_before(code))).train(1)
+
+
+@pytest.mark.parametrize(
+    "encoded",
+    [
+        ["named", "unrelated", "Meter"],
+        ["named", "pytest", "main"],
+        ["named", "argparse", "FileType"],
+        ["dtype", "load"],
+        ["closure", "torch.nn.init", "<module>", 0, [], None],
+        ["composite", ["named", "builtins", "sum"], [1, 2]],
+        ["enum", ["named", "builtins", "abs"], 1],
+    ],
+    ids=str,
+)
+def test_state_imports_no_other_package_and_calls_no_function(tmp_path, monkeypatch, encoded):
+    (tmp_path / "unrelated.py").write_text("class Meter: pass")
+    monkeypatch.syspath_prepend(tmp_path)
+    baseline = Baseline(Scope({}, {}, {}, frozenset()), [])
+    with pytest.raises(StateMismatch):
+        ObjectDecoder(baseline, {}, {}, torch.device("cpu")).decode(encoded)
+    assert "unrelated" not in sys.modules
 
 
 def test_long_own_step_may_add_a_parameter_group_from_edition_2_on(project):

@@ -169,6 +169,23 @@ def test_dataset_that_connects_at_its_first_read_passes_the_check(project):
     project.validate()
 
 
+def test_scratch_attributes_of_kornia_and_evaluate_are_not_reported(project):
+    project.tiny(
+        """
+transform = type("Flip", (nn.Module,), {"__module__": "kornia.augmentation.base"})()
+metric = type("Accuracy", (), {"__module__": "evaluate_modules.metrics.accuracy"})()
+plain_loss = loss
+def loss(model, batch, progress):
+    transform._params = metric.cache_file_name = metric.unknown = time.monotonic_ns()
+    return plain_loss(model, batch, progress)""",
+        "import time",
+    )
+    warnings = project.warnings()
+    assert "metric.unknown" in warnings
+    assert "_params" not in warnings
+    assert "cache_file_name" not in warnings
+
+
 def test_harmless_findings_about_known_libraries_are_not_reported(project):
     Path("data/evaluate_modules").mkdir()
     Path("data/evaluate_modules/__init__.py").touch()
@@ -209,6 +226,24 @@ def test_check_removes_only_the_log_folders_that_it_has_created(project, lightni
     assert serve(project, "") == [0, 0], OUTPUT.read_text()
     assert os.listdir("logs/run") == ["version_0"]
     assert Path("data/download/version_1").is_dir()
+
+
+def test_each_line_of_output_appears_once_and_not_for_a_draft_of_the_spec(project):
+    project.tiny(
+        "import os",
+        "from convoy_worker.process.needed_keys import need",
+        "print('banner', flush=True)",
+        "print(f'\\rLoading: 100%|#| {os.getpid()}it/s', flush=True)",
+        "need('training.seed', 1)",
+        "is_draft = not os.path.exists('data/started')",
+        "open('data/started', 'w').close()",
+        "def model(build=model):",
+        "    print('of the draft' if is_draft else 'of the final spec', flush=True)",
+        "    return build()",
+    )
+    assert serve(project, "--choose=training.seed", "") == [0, 0, 0], OUTPUT.read_text()
+    lines = [line.partition(":")[0] for line in OUTPUT.read_text().split("\n") if line]
+    assert lines == ["banner", "Loading", "of the final spec"]
 
 
 def test_server_loads_without_torch():

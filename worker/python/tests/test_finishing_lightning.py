@@ -265,3 +265,52 @@ callbacks.append(Notes())"""
     assert_contains(job.finish(), "dated.log.train-1")
     assert Path("rest/epochs.csv").read_text() == "epoch\n0\n1\n2\n3\n"
     assert Path("rest/dated.log.train-1").read_text().endswith("\n0\n1\n2\n3\n")
+
+
+def test_epoch_whose_step_was_the_jobs_last_and_was_skipped_ends_in_the_rest(project):
+    code = """
+def note(trainer, module):
+    with open("epochs", "a") as file:
+        print(trainer.current_epoch, "valid_loss" in trainer.callback_metrics, file=file)
+callbacks.append(pl.callbacks.LambdaCallback(on_validation_end=note, on_train_epoch_end=note))"""
+    Job(project, script(code), "step").train(skipped=[16]).finish()
+    # The first line is from the sanity check.
+    assert Path("rest/epochs").read_text().splitlines()[1:] == ["3 True"] * 2
+    assert logged("rest", "valid_loss")[1::3] == [3, 7, 11, 15]
+
+
+def test_file_that_the_rest_creates_and_rewrites_gets_no_copy(project):
+    code = 'Path("status").write_text("starting up")\nPath("status").write_text("up")'
+    assert "warning: " not in Job(project, script(code)).train().finish()
+    assert "status.train-1" not in files_in("rest")
+
+
+def test_files_of_training_survive_a_kill_and_a_cleanup_at_the_start_of_the_rest(project):
+    code = """
+import shutil
+if Path("is trained").exists():
+    Path("epochs.csv").write_text("epoch\\n")
+    shutil.rmtree("plots", ignore_errors=True)
+    Path("scratch").write_text("temporary")
+    os.remove("scratch")
+    if not Path("was killed").exists():
+        Path("was killed").touch()
+        os._exit(9)"""
+    job = Job(project, script(code)).train()
+    Path("rest/plots").mkdir(parents=True)
+    Path("rest/plots/0.svg").write_text("first epoch")
+    Path("rest/epochs.csv").write_text("epoch\n0\n1\n")
+    Path("rest/is trained").touch()
+    assert job.try_to_finish()[0] == 9
+    assert_contains(job.finish(), "was put back", "has deleted")
+    assert Path("rest/epochs.csv").read_text() == "epoch\n0\n1\n"
+    assert files_in("data/deleted") == ["plots/0.svg"]
+    assert Path("data/deleted/plots/0.svg").read_text() == "first epoch"
+    assert not Path("data/backups").exists()
+
+
+def test_worker_builds_its_trainer_in_a_slurm_step_of_several_tasks(project, monkeypatch):
+    monkeypatch.setenv("SLURM_NTASKS", "2")
+    job = Job(project, script(before_fit="assert os.environ['SLURM_NTASKS'] == '2'"), "step")
+    code, output = job.start_worker()
+    assert code == 0, output
