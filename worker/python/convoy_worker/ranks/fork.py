@@ -84,8 +84,8 @@ def load_with_own_schedules(
     parent: Parent | None = None,
 ) -> None:
     """The optimizers and schedulers of `state` must be fresh from `setup()`. Each of torch's
-    schedulers is then stepped as far as the parent's was. `stored` holds the `state_dict` of each of
-    the parent's optimizers and schedulers, by its path in the state.
+    schedulers is then stepped as far as the parent's was. `stored` holds the `state_dict` of each
+    of the parent's optimizers and schedulers, by its path in the state.
     """
     advances = {path: advances_of(stored.get(path, {})) for path in state.schedulers}
     own_advances = dict(advances)
