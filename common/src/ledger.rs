@@ -11,6 +11,7 @@
 mod batch_changes;
 mod epoch_records;
 mod recovery;
+mod sources;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,8 @@ use crate::partition::PlanError;
 use crate::sample_plan::{Batching, SamplePlan};
 use crate::skipped::SkippedSamples;
 use crate::spec::{ForkSpec, is_default};
+
+pub use sources::SourceDraws;
 
 /// One committed generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,7 +71,7 @@ pub struct Ledger {
     /// Samples of the training split.
     pub samples: u64,
     /// Whether an epoch's `samples` entries may repeat a sample
-    /// (`training.balance_classes = "sampling"`).
+    /// (`training.balance_classes = "sampling"`, or `data.sources`).
     #[serde(rename = "is_of_entries")]
     pub is_resampled: bool,
     /// Samples of one step.
@@ -153,6 +156,9 @@ pub struct Audit {
     /// Epochs whose records were lost in a recovery of the cluster. If there are any, the last
     /// finding is about them.
     pub lost_epochs: u64,
+    /// Left empty by [`Ledger::audit`]; see [`Ledger::source_draws`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<SourceDraws>,
 }
 
 impl Audit {

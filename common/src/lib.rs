@@ -26,6 +26,7 @@ pub mod listen;
 pub mod logged_values;
 pub mod memory;
 pub mod metrics;
+pub mod mixture;
 mod nearest;
 pub mod not_finite;
 pub mod order;

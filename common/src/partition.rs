@@ -218,6 +218,30 @@ impl EpochPlan {
         batch.start + offsets.start..batch.start + offsets.end
     }
 
+    /// The number of samples that the first `shards` data shards take in the first `steps` steps.
+    #[must_use]
+    pub fn samples_of_first(&self, steps: u64, shards: u64) -> u64 {
+        // What these data shards take of one batch of this size.
+        let taken = |size| part(size, self.data_shards.into(), shards).start;
+        if let Some(sizes) = self.short_end {
+            let full_batches = steps.min(self.steps.saturating_sub(2));
+            let short_batches = (full_batches..steps).map(|step| self.batch(step));
+            let of_short_batches = short_batches.map(|batch| taken(batch.end - batch.start));
+            return full_batches * taken(sizes.full_batch) + of_short_batches.sum::<u64>();
+        }
+        let small_size = self.samples / self.steps;
+        // A large batch has one sample more than a small one, so the surplus counts the large ones.
+        let large_batches = self.batch(steps).start - small_size * steps;
+        (steps - large_batches) * taken(small_size) + large_batches * taken(small_size + 1)
+    }
+
+    /// The number of samples that `shard` takes in the steps before `step`.
+    #[must_use]
+    pub fn shard_samples_before(&self, step: u64, shard: ShardIndex) -> u64 {
+        let shard = u64::from(shard.0);
+        self.samples_of_first(step, shard + 1) - self.samples_of_first(step, shard)
+    }
+
     /// Samples of the largest shard of any step.
     #[must_use]
     pub fn largest_shard(&self) -> u64 {

@@ -10,6 +10,8 @@ const HIDDEN: &str = "(hidden)";
 pub const MASK: &str = "(masked)";
 /// Name suffixes that mark a variable as secret, as in `HF_TOKEN` or `AWS_SECRET_ACCESS_KEY`.
 const SECRET_SUFFIXES: [&str; 4] = ["TOKEN", "KEY", "SECRET", "PASSWORD"];
+/// Separates several paths or URLs in one value of a spec, as in WebDataset.
+pub(crate) const LIST_SEPARATOR: &str = "::";
 
 /// Strips a URL's query and user info, either of which may grant access. Other text is unchanged.
 #[must_use]
@@ -73,9 +75,27 @@ pub fn masked_spec(json: &str) -> String {
     }
 }
 
+/// Splits only after the name of a shard, since an IPv6 address has the separator too.
+pub(crate) fn split_list(text: &str) -> Vec<&str> {
+    let mut parts = Vec::new();
+    let mut start = 0;
+    for (end, _) in text.match_indices(LIST_SEPARATOR) {
+        let part = &text[start..end];
+        if part.ends_with(".tar") || part.ends_with(".parquet") {
+            parts.push(part);
+            start = end + LIST_SEPARATOR.len();
+        }
+    }
+    parts.push(&text[start..]);
+    parts
+}
+
 fn redact_addresses(value: &mut Value) {
     match value {
-        Value::String(text) => *text = redacted(text),
+        Value::String(text) => {
+            let parts = split_list(text).into_iter().map(redacted);
+            *text = Vec::from_iter(parts).join(LIST_SEPARATOR);
+        }
         Value::Array(values) => values.iter_mut().for_each(redact_addresses),
         Value::Object(values) => values.values_mut().for_each(redact_addresses),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}

@@ -23,6 +23,7 @@ mod packages;
 mod parse;
 mod pixels;
 mod python;
+mod raw;
 mod ring;
 mod rules;
 mod schedule;
@@ -69,6 +70,7 @@ pub use optimizer::{OptimizerName, OptimizerSpec};
 pub use packages::{PackagesSpec, is_python_version};
 pub use pixels::{Colour, MAX_CHANNELS, MasksSpec, PixelsSpec};
 pub use python::{PythonSpec, ScriptForm};
+pub use raw::{RawSpec, SourceSpec};
 pub use ring::RingSpec;
 pub use schedule::{ScheduleName, ScheduleSpec};
 pub use training::{
@@ -310,10 +312,26 @@ impl JobSpec {
     /// The streaming settings, or `None` if the job's data is not streamed.
     #[must_use]
     pub fn streaming(&self) -> Option<StreamSpec> {
-        let DataFiles::Images(images) = self.data_files()? else {
+        match self.data_files()? {
+            DataFiles::Images(images) => images.streaming(),
+            DataFiles::Raw(raw) => raw.streaming(),
+            DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => None,
+        }
+    }
+
+    /// The keys of `[data]`, if its format is `"raw"`.
+    #[must_use]
+    pub fn raw_data(&self) -> Option<&RawSpec> {
+        let DataFiles::Raw(raw) = self.data_files()? else {
             return None;
         };
-        images.streaming()
+        Some(raw)
+    }
+
+    /// `data.sources`; empty if the job does not mix several.
+    #[must_use]
+    pub fn mixed_sources(&self) -> &[SourceSpec] {
+        self.raw_data().map_or(&[], |raw| &raw.sources)
     }
 
     /// The kinds of input that the job needs, in the order in which nodes fetch them.

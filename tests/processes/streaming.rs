@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use convoy_data::images::layouts::webdataset::append;
-use convoy_data::stream::{ExistingIndexes, write_index_file, write_indexes};
+use convoy_data::stream::{ExistingIndexes, IndexKind, write_index_file, write_indexes};
 use convoy_stores::Environment;
 use convoy_stores::mock::{MockBucket, Outage, WriteFault};
 use harness::{Run, SIDE, Site, TestBench, eventually, signal};
@@ -175,6 +175,7 @@ fn long_job_with_a_lazy_index_outlasts_an_outage_and_the_loss_of_a_node() {
     let environment = Environment::from_process().overridden_by(bucket.variables());
     write_indexes(
         Path::new("s3://data"),
+        IndexKind::Images,
         ExistingIndexes::Keep,
         &environment,
         &Arc::default(),

@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use convoy_client::JobsClient;
 use convoy_common::ids::{EpochIndex, Generation, JobId, StepIndex};
 use convoy_common::ledger::{
-    Audit, EpochSums, Ledger, LedgerEpoch, LedgerGeneration, comparability_note,
+    Audit, EpochSums, Ledger, LedgerEpoch, LedgerGeneration, SourceDraws, comparability_note,
 };
 use convoy_common::spec::{Balance, BatchChange, ForkSpec, JobSpec};
 use convoy_proto::v1;
@@ -27,18 +27,19 @@ pub async fn audit_job(jobs: &JobsClient, job: &JobId) -> anyhow::Result<(bool, 
 /// # Errors
 /// If the job has no generation yet, or its spec can't be read.
 pub fn audit_ledger(reply: v1::LedgerReply) -> anyhow::Result<(Ledger, Audit)> {
-    let ledger = parse_ledger(reply)?;
+    let spec =
+        JobSpec::from_masked_json(&reply.spec_json).context("the job's spec can't be read")?;
+    let ledger = parse_ledger(reply, &spec);
     if ledger.samples == 0 {
         bail!("there is nothing to audit yet: the job has not started training");
     }
-    let audit = ledger.audit()?;
+    let mut audit = ledger.audit()?;
+    audit.sources = ledger.source_draws(spec.mixed_sources(), &audit)?;
     Ok((ledger, audit))
 }
 
-fn parse_ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
+fn parse_ledger(reply: v1::LedgerReply, spec: &JobSpec) -> Ledger {
     let is_finished = reply.state() == v1::JobState::Finished;
-    let spec =
-        JobSpec::from_masked_json(&reply.spec_json).context("the job's spec can't be read")?;
     let generation = |record: v1::LedgerGeneration| LedgerGeneration {
         number: Generation(record.number),
         parent: Generation(record.parent),
@@ -55,9 +56,10 @@ fn parse_ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
             hash_sum: record.hash_sum,
         },
     };
-    Ok(Ledger {
+    Ledger {
         samples: reply.train_samples,
-        is_resampled: spec.training.balance_classes == Balance::Sampling,
+        is_resampled: spec.training.balance_classes == Balance::Sampling
+            || !spec.mixed_sources().is_empty(),
         global_batch: u64::from(spec.training.global_batch),
         data_shards: spec.data_shards(),
         epochs: spec.training.epochs,
@@ -65,7 +67,7 @@ fn parse_ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
         may_end_early: spec.training.patience.is_some(),
         script_may_stop: spec.runs_trainer_loop(),
         seed: spec.training.seed,
-        fork: spec.fork,
+        fork: spec.fork.clone(),
         generations: reply.generations.into_iter().map(generation).collect(),
         forgotten_epochs: reply.forgotten_epochs,
         ends: reply.epochs.into_iter().map(epoch_end).collect(),
@@ -75,13 +77,20 @@ fn parse_ledger(reply: v1::LedgerReply) -> anyhow::Result<Ledger> {
         skipped_steps: reply.skipped_steps.into_iter().map(StepIndex).collect(),
         skipped: reply.skipped,
         skipped_samples: reply.skipped_samples.map(parse_skipped_samples),
-    })
+    }
 }
 
 /// Summarizes the audit in one line.
 #[must_use]
 pub fn verdict(ledger: &Ledger, audit: &Audit) -> String {
     let mut samples = verdict_on_samples(ledger, audit);
+    if audit.sources.iter().any(|source| source.draws > 0) {
+        let describe = |source: &SourceDraws| {
+            format!("{} from {}", grouped(source.draws), printable(&source.name))
+        };
+        let sources = Vec::from_iter(audit.sources.iter().map(describe));
+        samples += &format!("; by source: {}", sources.join(", "));
+    }
     if let Some(fork) = &ledger.fork {
         for change in fork.inexact_changes() {
             let (epoch, job) = (change.epoch().next(), printable(&change.job));
@@ -137,7 +146,7 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
         return "nothing is proven yet: no epoch is complete, but no sample has been lost or repeated so far".to_owned();
     }
     let sample_count = if ledger.is_resampled {
-        // With class balancing, an epoch repeats samples of small classes.
+        // With class balancing, an epoch repeats samples of small classes. So does a mixture.
         format!("{} entries", grouped(ledger.samples))
     } else {
         count(ledger.samples, "sample")
@@ -215,6 +224,26 @@ mod tests {
     fn verdict_for(samples: u64, hash_sum: u64) -> String {
         let (ledger, audit) = audit_ledger(finished_ledger(samples, hash_sum)).unwrap();
         verdict(&ledger, &audit)
+    }
+
+    #[test]
+    fn verdict_counts_each_source_unless_the_audit_fails() {
+        let verdict_for = |hash_sum| {
+            let mut reply = finished_ledger(SAMPLES, hash_sum);
+            reply.spec_json = r#"{"name": "mix", "checkpoints": {"folder": "/checkpoints"},
+                "python": {"script": "/a.py", "edition": 2, "decode": true},
+                "data": {"format": "raw", "sources": [{"name": "web", "train": "/a", "weight": 4},
+                    {"name": "art", "train": "/b", "weight": 1}]},
+                "training": {"epochs": 1, "global_batch": 10}, "elastic": {"max_workers": 2}}"#
+                .to_owned();
+            let (ledger, audit) = audit_ledger(reply).unwrap();
+            verdict(&ledger, &audit)
+        };
+        assert_eq!(
+            verdict_for(dataset_hash_sum(SAMPLES)),
+            "exactly once: each of 100 entries in 1 epoch; by source: 80 from web, 20 from art"
+        );
+        assert!(!verdict_for(1).contains("source"));
     }
 
     #[test]

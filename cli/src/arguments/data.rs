@@ -59,6 +59,9 @@ pub(crate) struct CheckArguments {
 pub(crate) struct IndexArguments {
     /// A folder of tar shards on this machine, or a folder or pattern in a bucket.
     pub(crate) shards: PathBuf,
+    /// Index the samples for a script that decodes them itself (`data.format = "raw"`).
+    #[arg(long)]
+    pub(crate) raw: bool,
     /// Rebuild existing indexes too, for example after an edit that kept a shard's size.
     #[arg(long)]
     pub(crate) force: bool,

@@ -10,7 +10,7 @@ use convoy_cli::spec_file;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{DataLayout, DataSpec, ImagesSpec, OnBroken, PixelsSpec};
 use convoy_common::task::Task;
-use convoy_data::stream::{ExistingIndexes, write_indexes};
+use convoy_data::stream::{ExistingIndexes, IndexKind, write_indexes};
 use convoy_data::{Files, Split};
 use convoy_datasets::{PackOptions, RecognitionError, pack, spec_lines};
 use convoy_output::print_line;
@@ -113,8 +113,13 @@ pub(crate) fn index_data(arguments: &IndexArguments) -> anyhow::Result<ExitCode>
     } else {
         ExistingIndexes::Keep
     };
+    let (kind, noun) = match arguments.raw {
+        true => (IndexKind::Raw, "sample"),
+        false => (IndexKind::Images, "image"),
+    };
     let report = write_indexes(
         &arguments.shards,
+        kind,
         existing,
         &Environment::from_process(),
         bar.progress(),
@@ -126,7 +131,7 @@ pub(crate) fn index_data(arguments: &IndexArguments) -> anyhow::Result<ExitCode>
     }
     print_line(format_args!(
         "{} in {}: {} newly indexed, {} already indexed",
-        count(report.images, "image"),
+        count(report.images, noun),
         count(report.written + report.unchanged, "shard"),
         report.written,
         report.unchanged

@@ -103,7 +103,7 @@ impl<'a> Sweep<'a> {
         };
         match arguments.spec.read(&sweep.job_locator())?.data_files() {
             // The script loads its own data, so its own validation set ranks the trials.
-            None => {}
+            None | Some(DataFiles::Raw(_)) => {}
             Some(DataFiles::Images(images)) if images.validation_split().is_some() => {}
             Some(DataFiles::Images(_)) => {
                 emit(&Diagnostic::note(format!(

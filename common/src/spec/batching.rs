@@ -46,7 +46,8 @@ impl JobSpec {
                 steps_per_epoch: interval.into(),
             },
             None if self.has_short_last_batch() => Batching::ShortLastBatch {
-                has_sampler: self.has_sampler(),
+                // The audit can't know the samples of a stopped epoch of raw data either.
+                has_sampler: self.has_sampler() || self.raw_data().is_some(),
             },
             None if self.has_equal_shards() => Batching::FullBatches,
             None => Batching::EverySample,

@@ -17,6 +17,7 @@ use table::DataTable;
 
 use super::augment::AugmentSpec;
 use super::images::{ImagesSpec, is_remote};
+use super::raw::RawSpec;
 
 pub use format::DataFormat;
 
@@ -51,6 +52,8 @@ pub enum DataFiles {
     },
     /// [`DataFormat::Images`].
     Images(ImagesSpec),
+    /// [`DataFormat::Raw`].
+    Raw(RawSpec),
 }
 
 /// The four files of an IDX dataset, each plain or `.gz`.
@@ -89,7 +92,7 @@ impl DataFiles {
 
     /// All local paths, excluding URLs.
     pub(super) fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
-        let may_be_remote = matches!(self, Self::Images(_));
+        let may_be_remote = matches!(self, Self::Images(_) | Self::Raw(_));
         let all = self.locations_mut().into_iter();
         all.filter(|path| !(may_be_remote && is_remote(path)))
             .collect()
@@ -106,6 +109,7 @@ impl DataFiles {
             ],
             Self::Cifar10 { folder } | Self::Cifar100 { folder } => vec![folder],
             Self::Images(images) => images.locations_mut(),
+            Self::Raw(raw) => raw.locations_mut(),
         }
     }
 }

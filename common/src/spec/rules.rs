@@ -6,6 +6,7 @@ mod optimizer;
 mod packages;
 mod pixels;
 pub(super) mod python;
+mod raw;
 mod schedule;
 mod task;
 mod training;
@@ -56,6 +57,7 @@ fn check_training_job(spec: &JobSpec) -> Vec<Finding> {
         findings.extend(images::check(data));
         findings.extend(images::check_streaming(spec));
         findings.extend(pixels::check(data));
+        findings.extend(raw::check(spec, data));
     }
     findings.extend(check_worker_bounds(spec));
     findings.extend(check_enough_shards(spec));

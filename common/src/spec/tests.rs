@@ -7,6 +7,7 @@ mod logging;
 mod mistakes;
 mod optimizer;
 mod python;
+mod raw;
 mod schema;
 mod training;
 

@@ -27,6 +27,7 @@ mod packages;
 #[expect(dead_code, reason = "the seeds name their codecs")]
 #[path = "../../../cli/datasets/src/tests/layouts/parquet_writer.rs"]
 mod parquet_writer;
+mod raw;
 mod replicas;
 mod ring;
 mod script;
@@ -106,7 +107,7 @@ const fn new_target(
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 50] = [
+pub const TARGETS: [Target; 53] = [
     new_target(
         "backup",
         "an operator's file; a state that is read can be recovered, and then has one form",
@@ -178,6 +179,24 @@ pub const TARGETS: [Target; 50] = [
         "the index of a streamed shard; its images are in order and within the shard",
         stores::fuzz_shard_index,
         stores::shard_index_seeds,
+    ),
+    new_target(
+        "raw-tar",
+        "a shard of raw samples; its blocks have the samples that its scan has counted",
+        raw::fuzz_tar,
+        raw::tar_seeds,
+    ),
+    new_target(
+        "raw-parquet",
+        "the same; each row becomes a dict",
+        raw::fuzz_parquet,
+        images::parquet_seeds,
+    ),
+    new_target(
+        "raw-index",
+        "the index file of such a shard; it hides no sample",
+        raw::fuzz_index,
+        raw::index_seeds,
     ),
     new_target(
         "words",

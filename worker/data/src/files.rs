@@ -125,15 +125,17 @@ impl Files {
         task: Option<&Task>,
     ) -> Result<Splits, DataError> {
         let mut spec = spec.clone();
-        let roots = self
-            .shared
-            .pinned
-            .iter()
-            .flat_map(|pinned| &pinned.list().origin().roots);
-        for (location, root) in spec.files.locations_mut().into_iter().zip(roots) {
+        self.replace_roots(spec.files.locations_mut());
+        splits::open_in(self, &spec, classes, task)
+    }
+
+    /// Gives a spec's `locations` the names that they have in the pinned list, if there is one.
+    pub(crate) fn replace_roots(&self, locations: Vec<&mut PathBuf>) {
+        let pinned = self.shared.pinned.iter();
+        let roots = pinned.flat_map(|pinned| &pinned.list().origin().roots);
+        for (location, root) in locations.into_iter().zip(roots) {
             location.clone_from(&root.path);
         }
-        splits::open_in(self, &spec, classes, task)
     }
 
     /// Combines the hash of a dataset's index with the content hashes of all pinned files.

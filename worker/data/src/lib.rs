@@ -29,6 +29,7 @@ mod normalisation;
 mod pinning;
 mod pipeline;
 mod problem;
+pub mod raw;
 mod requests;
 mod sample_rng;
 mod skipping;

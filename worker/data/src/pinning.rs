@@ -8,17 +8,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use convoy_common::spec::{DataFiles, DataSpec, JobSpec, StreamSpec, is_remote};
+use convoy_common::spec::{DataFiles, DataSpec, JobSpec, RawSpec, StreamSpec, is_remote};
 use convoy_common::task::Task;
 use convoy_inputs::{
-    Claim, ContentId, EntryKind, FileList, ListOrigin, PinnedFiles, Progress, Root, Stamp, Stamps,
-    Store,
+    Claim, ContentId, EntryKind, FileList, ListOrigin, ObjectWriter, PinnedFiles, Progress, Root,
+    Stamp, Stamps, Store, entry_name,
 };
 use convoy_stores::Environment;
 
 use crate::error::DataError;
 use crate::files::{Files, PathPolicy, PathUse};
 use crate::images::{self, ImagesError, download, remote};
+use crate::raw::index::pinned_name;
+use crate::stream::indexing::store as store_object;
 use crate::stream::{BlockServer, IndexOptions, IndexPeer, ScanStore, find_foreign_object};
 
 /// A job's data, with the spec's paths resolved on one machine.
@@ -49,7 +51,7 @@ pub enum Delivery {
 #[derive(Debug)]
 pub struct ListedData {
     pub list: FileList,
-    /// One claim per remote address.
+    /// One claim per remote address, or for the indexes of local raw data.
     pub downloads: Vec<Claim>,
 }
 
@@ -121,7 +123,7 @@ impl DataSource {
         };
         let addresses = self.data.files.locations();
         for address in &addresses {
-            let scans = ScanStore::open(store, address)?;
+            let scans = ScanStore::open(store, address, self.index_options.kind)?;
             // A restricted job's list may be hand-made, so other jobs must not reuse its scans.
             if self.policy.is_none() {
                 scans.adopt(pinned)?;
@@ -152,7 +154,8 @@ impl DataSource {
             return Ok(None);
         }
         for address in self.data.files.locations() {
-            let found = find_foreign_object(&address, &self.environment(), pinned, is_open)?;
+            let kind = self.index_options.kind;
+            let found = find_foreign_object(&address, &self.environment(), pinned, is_open, kind)?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -170,7 +173,13 @@ impl DataSource {
         if self.stream.is_some() {
             for address in self.data.files.locations() {
                 let address = address.to_string_lossy();
-                objects.extend(remote::written_after(&address, &self.environment(), time)?);
+                let kind = self.index_options.kind;
+                objects.extend(remote::written_after(
+                    &address,
+                    &self.environment(),
+                    time,
+                    kind,
+                )?);
             }
         }
         Ok(objects)
@@ -250,7 +259,7 @@ impl DataSource {
         };
         // Remote files come first. `entries` starts with them, and gains the local files at the
         // end.
-        let (mut entries, downloads) =
+        let (mut entries, mut downloads) =
             download::all_into_store(&disk, &addresses, &self.environment(), store, selection)?;
         let list = |entries: &_| FileList::new(&self.origin, entries).map_err(ImagesError::from);
         let downloaded = PinnedFiles::new(list(&entries)?, store.clone(), self.origin.base.clone());
@@ -262,24 +271,20 @@ impl DataSource {
         if let Some(server) = server {
             files = files.with_block_server(server);
         }
-        let splits = files.for_training().open(&self.data, self.classes, task);
-        // A path that the policy denied is reported in preference to the error of `open`.
+        let opened = match &self.data.files {
+            DataFiles::Raw(raw) if files.is_streamed() => files.open_raw(raw).map(drop),
+            DataFiles::Raw(raw) => {
+                let claim = self.store_raw_indexes(&files, raw, store, &mut entries);
+                claim.map(|claim| downloads.push(claim))
+            }
+            DataFiles::Images(_)
+            | DataFiles::Idx(_)
+            | DataFiles::Cifar10 { .. }
+            | DataFiles::Cifar100 { .. } => self.record_samples(&files, task),
+        };
+        // A path that the policy denied is reported in preference to the error of opening.
         files.check_no_denials()?;
-        let splits = splits?;
-        // Opening a dataset doesn't read its images and masks, so record those too.
-        for split in [&splits.train, &splits.test]
-            .into_iter()
-            .chain(&splits.validation)
-        {
-            split.for_each_file(&mut |path| {
-                // `files` remembers a denial, which is reported after the loop.
-                if files.check_access(path).is_ok() {
-                    files.record_use(path, PathUse::ReadFile);
-                }
-            });
-        }
-        drop(splits);
-        files.check_no_denials()?;
+        opened?;
         let kind = match delivery {
             Delivery::InPlace => EntryKind::InPlace,
             Delivery::Upload => EntryKind::Stored,
@@ -294,6 +299,40 @@ impl DataSource {
             list: list(&entries)?,
             downloads,
         })
+    }
+
+    /// Opens the dataset, and also records its images and masks, which opening doesn't read.
+    fn record_samples(&self, files: &Files, task: Option<&Task>) -> Result<(), DataError> {
+        let splits = files.for_training().open(&self.data, self.classes, task)?;
+        for (_, split) in splits.named() {
+            split.for_each_file(&mut |path| {
+                // `files` remembers a denial.
+                if files.check_access(path).is_ok() {
+                    files.record_use(path, PathUse::ReadFile);
+                }
+            });
+        }
+        Ok(())
+    }
+
+    /// Opens local raw data, and adds the index of each shard to `entries`, so that no worker has
+    /// to scan it again. The claim keeps them in `store`.
+    fn store_raw_indexes(
+        &self,
+        files: &Files,
+        spec: &RawSpec,
+        store: &Store,
+        entries: &mut BTreeMap<Vec<u8>, EntryKind>,
+    ) -> Result<Claim, DataError> {
+        let claim = store.claim(self.origin.key()).map_err(ImagesError::from)?;
+        let writer = ObjectWriter::new(&claim).map_err(ImagesError::from)?;
+        files.open_raw_visiting(spec, &mut |shard, index| {
+            let content = store_object(&writer, &index.to_json())?;
+            entries.insert(entry_name(&pinned_name(shard)), EntryKind::Stored(content));
+            Ok(())
+        })?;
+        writer.finish().map_err(ImagesError::from)?;
+        Ok(claim)
     }
 }
 

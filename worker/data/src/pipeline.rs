@@ -7,6 +7,7 @@
 //! slot in the queue, so no sorting is needed. The claiming thread always fills its slot with a
 //! batch or an error, even if building the batch panics.
 
+mod split_makers;
 #[cfg(test)]
 mod tests;
 
@@ -19,10 +20,11 @@ use std::time::{Duration, Instant};
 
 use convoy_common::panics::panic_message;
 
+use self::split_makers::SplitMakers;
 use crate::batch::{Batch, BatchMaker, BatchRequest, Buffers, SampleOrdering, Split};
 use crate::dataset::Dataset;
 use crate::error::DataError;
-use crate::stream::block::Block;
+use crate::stream::Stream;
 use crate::stream::read_ahead::{BlockFinder, ReadAhead};
 use crate::transform::Transform;
 
@@ -32,14 +34,14 @@ const WAIT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running pipeline. Dropping it stops its threads, and joins them unless the data is streamed.
 /// Each thread finishes at most the sample it is working on.
-pub struct Pipeline {
-    shared: Arc<Shared>,
+pub struct Pipeline<B = Batch> {
+    shared: Arc<Shared<B>>,
     threads: Vec<JoinHandle<()>>,
 }
 
-struct Shared {
-    makers: Arc<SplitMakers>,
-    queue: Mutex<Queue>,
+struct Shared<B> {
+    maker: Arc<dyn Maker<B>>,
+    queue: Mutex<Queue<B>>,
     /// Notified when a request can be claimed or the queue is closed.
     has_capacity: Condvar,
     /// Notified when the front batch may be ready or the queue is closed.
@@ -50,42 +52,28 @@ struct Shared {
     depth: usize,
 }
 
-/// Builds the batches of each split. A split that is `None` falls back to `train`.
-struct SplitMakers {
-    train: BatchMaker,
-    test: Option<BatchMaker>,
-    validation: Option<BatchMaker>,
+/// Builds batches of type `B`.
+pub(crate) trait Maker<B>: BlockFinder + Send + Sync {
+    /// May reuse `buffers`, and should give up once `stopped` is set.
+    fn make(
+        &self,
+        request: BatchRequest,
+        buffers: Buffers,
+        stopped: &AtomicBool,
+    ) -> Result<B, DataError>;
+
+    /// For streamed data, its source and roughly how many steps one window lasts.
+    fn stream(&self) -> Option<(&Stream, u64)>;
 }
 
-impl BlockFinder for Arc<SplitMakers> {
-    fn needed(&self, request: &BatchRequest) -> Vec<Block> {
-        self.for_split(request.split).blocks(request)
-    }
-
-    fn expected_after(&self, request: &BatchRequest) -> Vec<Block> {
-        self.for_split(request.split).expected_blocks(request)
-    }
-}
-
-impl SplitMakers {
-    fn for_split(&self, split: Split) -> &BatchMaker {
-        let dedicated = match split {
-            Split::Train => None,
-            Split::Test => self.test.as_ref(),
-            Split::Validation => self.validation.as_ref(),
-        };
-        dedicated.unwrap_or(&self.train)
-    }
-}
-
-struct Queue {
+struct Queue<B> {
     requests: Box<dyn Iterator<Item = BatchRequest> + Send>,
     /// No more requests will be claimed.
     closed: bool,
     /// The number of batches consumed, which is also the sequence number of the first slot.
     consumed: u64,
     /// One slot per claimed batch, in request order; `None` while the batch is being built.
-    slots: VecDeque<Option<Result<Batch, DataError>>>,
+    slots: VecDeque<Option<Result<B, DataError>>>,
     free_buffers: Vec<Buffers>,
 }
 
@@ -115,7 +103,7 @@ impl Pipeline {
             test: None,
             validation: None,
         };
-        Self::start_with(makers, Box::new(requests), threads, depth)
+        Self::start_with(Arc::new(makers), Box::new(requests), threads, depth)
     }
 
     /// Starts `threads` threads that prefetch up to `depth` batches; 0 is treated as 1 for both.
@@ -137,24 +125,35 @@ impl Pipeline {
             test: Some(test),
             validation,
         };
-        Self::start_with(makers, Box::new(requests), threads, depth)
+        Self::start_with(Arc::new(makers), Box::new(requests), threads, depth)
     }
 
-    fn start_with(
-        makers: SplitMakers,
+    /// Returns a batch's buffers for reuse. If every batch is recycled, the pipeline stops
+    /// allocating after the first few.
+    pub fn recycle(&self, batch: Batch) {
+        let mut queue = self.shared.lock();
+        // Batches from another pipeline may be recycled here too, so surplus buffers are freed.
+        if queue.free_buffers.len() < 2 * self.shared.depth {
+            queue.free_buffers.push(Buffers::from(batch));
+        }
+    }
+}
+
+impl<B: Send + 'static> Pipeline<B> {
+    pub(crate) fn start_with(
+        maker: Arc<dyn Maker<B>>,
         mut requests: Box<dyn Iterator<Item = BatchRequest> + Send>,
         threads: usize,
         depth: usize,
     ) -> Result<Self, DataError> {
         let (threads, depth) = (threads.max(1), depth.max(1));
-        let makers = Arc::new(makers);
         // For streamed data, `ReadAhead` wraps the requests so that the cache starts downloading
         // their blocks early.
-        if let Some((stream, steps)) = makers.train.stream() {
+        if let Some((stream, steps)) = maker.stream() {
             let reservations = stream.client.reservations();
             requests = Box::new(ReadAhead::new(
                 requests,
-                Arc::clone(&makers),
+                Arc::clone(&maker),
                 reservations,
                 steps,
                 depth,
@@ -168,7 +167,7 @@ impl Pipeline {
             free_buffers: Vec::with_capacity(2 * depth),
         };
         let shared = Arc::new(Shared {
-            makers,
+            maker,
             queue: Mutex::new(queue),
             has_capacity: Condvar::new(),
             ready: Condvar::new(),
@@ -202,7 +201,7 @@ impl Pipeline {
     ///
     /// # Errors
     /// If the batch can't be prepared. [`DataError::Interrupted`] leaves the pipeline open.
-    pub fn next(&self) -> Option<Result<Batch, DataError>> {
+    pub fn next(&self) -> Option<Result<B, DataError>> {
         let started = Instant::now();
         let mut queue = self.shared.lock();
         loop {
@@ -214,7 +213,7 @@ impl Pipeline {
                 return None;
             }
             // Streamed data can be delayed indefinitely, so that wait is interruptible.
-            let Some((stream, _)) = self.shared.makers.train.stream() else {
+            let Some((stream, _)) = self.shared.maker.stream() else {
                 queue = wait(&self.shared.ready, queue);
                 continue;
             };
@@ -234,29 +233,19 @@ impl Pipeline {
     }
 
     /// Calls `visit` with the next batch if that is ready, and leaves it in the queue.
-    pub fn peek(&self, visit: impl FnOnce(&Batch)) {
+    pub fn peek(&self, visit: impl FnOnce(&B)) {
         if let Some(Some(Ok(batch))) = self.shared.lock().slots.front() {
             visit(batch);
         }
     }
-
-    /// Returns a batch's buffers for reuse. If every batch is recycled, the pipeline stops
-    /// allocating after the first few.
-    pub fn recycle(&self, batch: Batch) {
-        let mut queue = self.shared.lock();
-        // Batches from another pipeline may be recycled here too, so surplus buffers are freed.
-        if queue.free_buffers.len() < 2 * self.shared.depth {
-            queue.free_buffers.push(Buffers::from(batch));
-        }
-    }
 }
 
-impl Drop for Pipeline {
+impl<B> Drop for Pipeline<B> {
     fn drop(&mut self) {
         self.shared.stopped.store(true, Ordering::Relaxed);
         self.shared.lock().closed = true;
         self.shared.has_capacity.notify_all();
-        if self.shared.makers.train.stream().is_some() {
+        if self.shared.maker.stream().is_some() {
             // A thread may be waiting for a store that is unavailable, so it is left to end by
             // itself. Dropping the requests releases their blocks.
             self.shared.lock().requests = Box::new(std::iter::empty());
@@ -269,9 +258,9 @@ impl Drop for Pipeline {
     }
 }
 
-impl Shared {
+impl<B> Shared<B> {
     /// Ignores poisoning: nothing can panic while the queue is inconsistent.
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+    fn lock(&self) -> MutexGuard<'_, Queue<B>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -283,8 +272,7 @@ impl Shared {
         }) = self.claim()
         {
             let started = Instant::now();
-            let maker = self.makers.for_split(request.split);
-            let build = || Ok(maker.pin(maker.make(request.clone(), buffers, &self.stopped)?));
+            let build = || self.maker.make(request.clone(), buffers, &self.stopped);
             let result = catch_unwind(AssertUnwindSafe(build)).unwrap_or_else(|panic| {
                 let doing = format!("preparing {request:?}");
                 Err(DataError::panicked(&doing, &panic_message(&*panic)))
@@ -317,7 +305,7 @@ impl Shared {
     }
 }
 
-impl Queue {
+impl<B> Queue<B> {
     fn claim(&mut self) -> Option<Claim> {
         let requests = &mut self.requests;
         match catch_unwind(AssertUnwindSafe(|| requests.next())) {
@@ -345,7 +333,7 @@ impl Queue {
         }
     }
 
-    fn deliver(&mut self, sequence: u64, result: Result<Batch, DataError>) {
+    fn deliver(&mut self, sequence: u64, result: Result<B, DataError>) {
         // An error clears the slots, so batches that were still in flight are dropped.
         let slot = sequence
             .checked_sub(self.consumed)
@@ -356,7 +344,7 @@ impl Queue {
     }
 
     /// Removes the front batch if it is ready.
-    fn take_front(&mut self) -> Option<Result<Batch, DataError>> {
+    fn take_front(&mut self) -> Option<Result<B, DataError>> {
         // The first `?` returns if there is no slot, the second if its batch is still being built.
         let result = self.slots.front_mut()?.take()?;
         self.slots.pop_front();
@@ -369,7 +357,7 @@ impl Queue {
     }
 }
 
-fn wait<'a>(condition: &Condvar, queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
+fn wait<'a, B>(condition: &Condvar, queue: MutexGuard<'a, Queue<B>>) -> MutexGuard<'a, Queue<B>> {
     condition
         .wait(queue)
         .unwrap_or_else(PoisonError::into_inner)

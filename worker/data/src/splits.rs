@@ -114,6 +114,7 @@ pub(crate) fn open_in(
     let cifar = |version, folder| open_cifar(files, version, folder, classes);
     let mut splits = match &spec.files {
         DataFiles::Images(images) => return tasks::open(files, spec, images, classes, task),
+        DataFiles::Raw(_) => return Err(raw_needs_script().into()),
         _ if task.is_some() => return Err(task_needs_images().into()),
         DataFiles::Idx(paths) => open_idx(files, paths, classes)?,
         DataFiles::Cifar10 { folder } => cifar(CifarVersion::Cifar10, folder)?,
@@ -196,4 +197,11 @@ fn task_needs_images() -> Diagnostic {
     let headline = "a model that declares its own inputs or targets, such as boxes or masks, \
                     needs data.format = \"images\"";
     Diagnostic::error(Code::INVALID_VALUE, headline)
+}
+
+fn raw_needs_script() -> Diagnostic {
+    let headline = "this command reads images, but only the job's script can decode data with \
+                    data.format = \"raw\"";
+    Diagnostic::error(Code::INVALID_VALUE, headline)
+        .hint("to check the data with the script, run `convoy validate`")
 }

@@ -48,12 +48,13 @@ pub(crate) use self::objects::find_foreign_object;
 pub use self::order_sum::hash_sum_before;
 use self::shard_index::ShardIndex;
 pub use self::shard_index::{
-    INDEX_EXTENSION, INFO_FILE, is_index_file, parse_index_file, write_index_file,
+    INDEX_EXTENSION, INFO_FILE, IndexKind, is_index_file, parse_index_file, write_index_file,
 };
 pub(crate) use self::socket::BlockClient;
 pub use self::socket::{BlockServer, SOCKET_VARIABLE};
 use crate::files::locked;
 use crate::images::ImagesError;
+use crate::images::error::unusable;
 use crate::images::layouts::parquet;
 
 /// An index smaller than one disk block is not worth caching in another form.
@@ -140,6 +141,7 @@ impl Stream {
                 ShardLayout::Counted(*counted)
             }
             ShardIndex::Footer(footer) => ShardLayout::RowGroups(footer.groups.clone()),
+            ShardIndex::Raw(_) => return Err(unusable(shard, "its index lists no images")),
             ShardIndex::Parquet(table) => {
                 let blocks = |chunks: &Vec<parquet::ImageChunk>| {
                     let block = |chunk: &parquet::ImageChunk| {

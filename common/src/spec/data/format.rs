@@ -29,10 +29,18 @@ pub enum DataFormat {
     Cifar100,
     /// Photographs and other images of any size.
     Images,
+    /// Tar shards or Parquet files with any content, for `python.decode`. URLs are streamed.
+    Raw,
 }
 
 impl DataFormat {
-    pub(super) const ALL: [Self; 4] = [Self::Idx, Self::Cifar10, Self::Cifar100, Self::Images];
+    pub(super) const ALL: [Self; 5] = [
+        Self::Idx,
+        Self::Cifar10,
+        Self::Cifar100,
+        Self::Images,
+        Self::Raw,
+    ];
 
     /// The name used in a spec.
     #[must_use]
@@ -45,6 +53,7 @@ impl DataFormat {
             Self::Idx => &["train_images", "train_labels", "test_images", "test_labels"],
             Self::Cifar10 | Self::Cifar100 => &["folder"],
             Self::Images => &["train"],
+            Self::Raw => &[],
         }
     }
 
@@ -74,6 +83,16 @@ impl DataFormat {
                 "interpolation",
                 "on_broken",
                 "stream",
+                "cache_mb",
+                "shuffle_mb",
+                "lazy_index",
+            ],
+            Self::Raw => &[
+                "train",
+                "sources",
+                "test",
+                "validation",
+                "on_broken",
                 "cache_mb",
                 "shuffle_mb",
                 "lazy_index",

@@ -1,5 +1,7 @@
 //! The serialized form of the job spec's `[data]`: a flat table whose valid keys depend on
-//! `format`. Converts to and from [`DataSpec`].
+//! `format`.
+
+mod conversion;
 
 use std::path::PathBuf;
 
@@ -8,12 +10,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::format::keys_by_format;
-use super::{DataFiles, DataFormat, DataSpec, IdxPaths};
+use super::{DataFormat, DataSpec};
 use crate::document::file_path;
 use crate::spec::augment::{AugmentSpec, with_preset};
+use crate::spec::raw::{MAX_SOURCES, SourceTable};
 use crate::spec::{
-    DataLayout, ImagesSpec, Interpolation, LabelsSpec, MAX_CHANNELS, MAX_IMAGE_SIZE_PX,
-    MAX_RESIZE_PX, MasksSpec, OnBroken, PixelsSpec, SplitFolders, StreamSpec, is_default,
+    DataLayout, Interpolation, LabelsSpec, MAX_CHANNELS, MAX_IMAGE_SIZE_PX, MAX_RESIZE_PX,
+    MasksSpec, OnBroken, PixelsSpec, is_default,
 };
 
 /// The `[data]` table as written in a spec.
@@ -76,13 +79,19 @@ pub(super) struct DataTable {
     /// The training split: a folder, a table, a list of images, an annotation file, or archives
     /// (`train-{0000..0127}.tar`, `train-*.tar`). It may be in a bucket (`s3://`, `gs://`) or on
     /// the Hub (`hf://datasets/`); tables and archives may also be on a web server (`https://`).
-    /// See [Data](data.md).
+    /// With `format = "raw"`, `::` separates several patterns. See [Data](data.md).
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     train: Option<PathBuf>,
+    /// Several datasets to mix, in place of `train`. Each `[[data.sources]]` has a `name`, a
+    /// `train` and a `weight`. An epoch has as many samples as all of them together, in proportion
+    /// to the weights.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[garde(length(max = MAX_SOURCES), dive)]
+    sources: Vec<SourceTable>,
     /// The test split, in any form that `train` accepts and with the same classes. Default: a
-    /// fraction of the training files.
+    /// fraction of the training files; with `format = "raw"`, none.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
@@ -182,196 +191,6 @@ pub(super) struct DataTable {
     #[serde(default, deserialize_with = "with_preset")]
     #[garde(dive)]
     augment: AugmentSpec,
-}
-
-/// The keys don't match the format. Users see this only for JSON; for TOML, the shape check reports
-/// it with a source location.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum DataKeyError {
-    #[error("data.{key} is missing; format {:?} requires it", format.name())]
-    Missing {
-        key: &'static str,
-        format: DataFormat,
-    },
-    #[error("data.{key} can't be used with format {:?}", format.name())]
-    Misplaced {
-        key: &'static str,
-        format: DataFormat,
-    },
-}
-
-impl DataTable {
-    /// Each format-specific key, and whether it is set.
-    fn specific_keys(&self) -> [(&'static str, bool); 26] {
-        [
-            ("root", self.root.is_some()),
-            ("layout", self.layout.is_some()),
-            ("validation_images", self.validation_images.is_some()),
-            ("validation_labels", self.validation_labels.is_some()),
-            ("labels", !is_default(&self.labels)),
-            ("pixels", !is_default(&self.pixels)),
-            ("masks", !is_default(&self.masks)),
-            ("folder", self.folder.is_some()),
-            ("train_images", self.train_images.is_some()),
-            ("train_labels", self.train_labels.is_some()),
-            ("test_images", self.test_images.is_some()),
-            ("test_labels", self.test_labels.is_some()),
-            ("train", self.train.is_some()),
-            ("test", self.test.is_some()),
-            ("test_share", self.test_share.is_some()),
-            ("validation", self.validation.is_some()),
-            ("validation_share", self.validation_share.is_some()),
-            ("image_size", self.image_size.is_some()),
-            ("resize", self.resize.is_some()),
-            ("letterbox", self.letterbox),
-            ("interpolation", !is_default(&self.interpolation)),
-            ("on_broken", !is_default(&self.on_broken)),
-            ("stream", self.stream),
-            ("cache_mb", self.cache_mb.is_some()),
-            ("shuffle_mb", self.shuffle_mb.is_some()),
-            ("lazy_index", self.lazy_index),
-        ]
-    }
-
-    fn check_keys(&self) -> Result<(), DataKeyError> {
-        let format = self.format;
-        for (key, is_set) in self.specific_keys() {
-            if is_set && !format.specific_keys().any(|allowed| allowed == key) {
-                return Err(DataKeyError::Misplaced { key, format });
-            }
-            if !is_set && format.required_keys().contains(&key) {
-                return Err(DataKeyError::Missing { key, format });
-            }
-        }
-        Ok(())
-    }
-}
-
-impl TryFrom<DataTable> for DataSpec {
-    type Error = DataKeyError;
-
-    fn try_from(table: DataTable) -> Result<Self, DataKeyError> {
-        table.check_keys()?;
-        // `check_keys` has ensured that the required keys are set, so the default is never used.
-        let required = Option::unwrap_or_default;
-        let folders = |images, labels| SplitFolders { images, labels };
-        let files = match table.format {
-            DataFormat::Idx => DataFiles::Idx(IdxPaths {
-                train_images: required(table.train_images),
-                train_labels: required(table.train_labels),
-                test_images: required(table.test_images),
-                test_labels: required(table.test_labels),
-            }),
-            DataFormat::Cifar10 => DataFiles::Cifar10 {
-                folder: required(table.folder),
-            },
-            DataFormat::Cifar100 => DataFiles::Cifar100 {
-                folder: required(table.folder),
-            },
-            DataFormat::Images => DataFiles::Images(ImagesSpec {
-                train: required(table.train),
-                test: table.test,
-                test_share: table.test_share,
-                validation: table.validation,
-                validation_share: table.validation_share,
-                image_size: table.image_size,
-                resize: table.resize,
-                letterbox: table.letterbox,
-                interpolation: table.interpolation,
-                on_broken: table.on_broken,
-                stream: table.stream,
-                lazy_index: table.lazy_index,
-                stream_sizes: StreamSpec {
-                    cache_mb: table.cache_mb,
-                    shuffle_mb: table.shuffle_mb,
-                },
-                root: table.root,
-                layout: table.layout,
-                folders: Box::new([
-                    folders(table.train_images, table.train_labels),
-                    folders(table.test_images, table.test_labels),
-                    folders(table.validation_images, table.validation_labels),
-                ]),
-                labels: table.labels.into(),
-                pixels: table.pixels.into(),
-                masks: table.masks.into(),
-            }),
-        };
-        Ok(Self {
-            files,
-            mean: table.mean.unwrap_or_default(),
-            std: table.std.unwrap_or_default(),
-            augment: table.augment,
-        })
-    }
-}
-
-impl From<DataSpec> for DataTable {
-    fn from(spec: DataSpec) -> Self {
-        let non_empty = |values: Vec<f32>| Some(values).filter(|values| !values.is_empty());
-        // `common` has the default format, `Idx`, which the other arms override.
-        let common = Self {
-            mean: non_empty(spec.mean),
-            std: non_empty(spec.std),
-            augment: spec.augment,
-            ..Self::default()
-        };
-        match spec.files {
-            DataFiles::Idx(paths) => Self {
-                train_images: Some(paths.train_images),
-                train_labels: Some(paths.train_labels),
-                test_images: Some(paths.test_images),
-                test_labels: Some(paths.test_labels),
-                ..common
-            },
-            DataFiles::Cifar10 { folder } => Self {
-                format: DataFormat::Cifar10,
-                folder: Some(folder),
-                ..common
-            },
-            DataFiles::Cifar100 { folder } => Self {
-                format: DataFormat::Cifar100,
-                folder: Some(folder),
-                ..common
-            },
-            DataFiles::Images(images) => common.with_images(images),
-        }
-    }
-}
-
-impl DataTable {
-    fn with_images(self, images: ImagesSpec) -> Self {
-        let [train, test, validation] = *images.folders;
-        Self {
-            format: DataFormat::Images,
-            root: images.root,
-            layout: images.layout,
-            train: Some(images.train),
-            train_images: train.images,
-            train_labels: train.labels,
-            test: images.test,
-            test_images: test.images,
-            test_labels: test.labels,
-            test_share: images.test_share,
-            validation: images.validation,
-            validation_images: validation.images,
-            validation_labels: validation.labels,
-            validation_share: images.validation_share,
-            image_size: images.image_size,
-            resize: images.resize,
-            letterbox: images.letterbox,
-            interpolation: images.interpolation,
-            on_broken: images.on_broken,
-            stream: images.stream,
-            lazy_index: images.lazy_index,
-            cache_mb: images.stream_sizes.cache_mb,
-            shuffle_mb: images.stream_sizes.shuffle_mb,
-            labels: *images.labels,
-            pixels: *images.pixels,
-            masks: *images.masks,
-            ..self
-        }
-    }
 }
 
 impl Validate for DataSpec {

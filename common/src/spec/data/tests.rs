@@ -224,7 +224,7 @@ fn invalid_format_suppresses_format_specific_errors() {
     check(
         &CIFAR10.replace("\"cifar10\"", "10"),
         &[
-            "6:10 data.format: must be a string, one of idx, cifar10, cifar100, images (got a whole number)",
+            "6:10 data.format: must be a string, one of idx, cifar10, cifar100, images, raw (got a whole number)",
         ],
     );
 }
@@ -323,7 +323,7 @@ fn schema_lists_required_and_forbidden_keys_per_format() {
                 "required": ["folder"],
                 "properties": {
                     "train_images": false, "train_labels": false, "test_images": false, "test_labels": false,
-                    "train": false, "test": false, "test_share": false, "validation": false, "validation_share": false,
+                    "train": false, "sources": false, "test": false, "test_share": false, "validation": false, "validation_share": false,
                     "image_size": false, "resize": false, "letterbox": false, "interpolation": false, "on_broken": false,
                     "stream": false, "cache_mb": false, "shuffle_mb": false, "lazy_index": false,
                     "root": false, "layout": false, "validation_images": false, "validation_labels": false,

@@ -26,8 +26,8 @@ pub(super) fn check(data: &DataSpec) -> Vec<Finding> {
 }
 
 pub(super) fn check_streaming(spec: &JobSpec) -> Option<Finding> {
-    // Only a job that streams its data is checked.
-    spec.streaming()?;
+    // Only a job that streams images is checked.
+    spec.streaming().filter(|_| spec.raw_data().is_none())?;
     if let Some(local) = spec
         .data_locations()
         .iter()

@@ -11,7 +11,7 @@ use crate::spec::{JobSpec, SpecErrors};
 
 const IMAGES: &str = "data.format = 'images'\ndata.train = 'photos'";
 
-fn parse(keys: &str) -> Result<JobSpec, SpecErrors> {
+pub(super) fn parse(keys: &str) -> Result<JobSpec, SpecErrors> {
     let text = format!(
         "name = 'train'\npython.script = 'train.py'\ncheckpoints.folder = 'checkpoints'\n\
          training.epochs = 2\ntraining.global_batch = 8\n{keys}"

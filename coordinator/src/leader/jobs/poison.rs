@@ -67,7 +67,8 @@ pub(super) fn describe_samples(
     shards: &[ShardIndex],
 ) -> Option<String> {
     let is_balanced = spec.training.balance_classes == Balance::Sampling;
-    if spec.streaming().is_some() || is_balanced || spec.has_sampler() {
+    let has_blocks = spec.streaming().is_some() || spec.raw_data().is_some();
+    if has_blocks || is_balanced || spec.has_sampler() {
         // The sample order then depends on the data's blocks, its labels or a script's sampler,
         // which only the workers know.
         return None;

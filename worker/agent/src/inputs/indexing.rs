@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use convoy_client::inputs::{RemoteStore, run_on_thread, stream_chunks};
 use convoy_common::inputs::{InputKind, InputSource, JobInputOrder};
 use convoy_common::limits::MAX_MESSAGE_BYTES;
-use convoy_data::stream::{IndexPeer, ScanStore, ScanTask, SendToPeer};
+use convoy_data::stream::{IndexKind, IndexPeer, ScanStore, ScanTask, SendToPeer};
 use convoy_inputs::Progress;
 use convoy_proto::v1;
 use convoy_stores::{RemoteFile, redacted, relative_name, retry_reason};
@@ -170,7 +170,7 @@ impl Inputs {
             );
             ScanTask::Scan
         };
-        let scans = ScanStore::open(self.store(), &address)?;
+        let scans = ScanStore::open(self.store(), &address, IndexKind::from_spec(&spec))?;
         Ok(scans.serve(&shard, task, &data.environment(), progress)?)
     }
 }

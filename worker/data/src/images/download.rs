@@ -19,7 +19,7 @@ use convoy_inputs::{
 use convoy_stores::{Environment, RemoteFile, activity, redacted, retry_reason};
 
 use super::error::ImagesError;
-use super::remote::{RemoteFiles, remote_files};
+use super::remote::{RemoteFiles, files_of_kind};
 use crate::files::{Files, locked};
 use crate::stream::indexing::{IndexOptions, Indexer, is_streamed};
 
@@ -121,18 +121,17 @@ fn into_store(
 ) -> Result<(FileList, Claim), ImagesError> {
     let (root, progress) = (root_name(url), files.progress());
     progress.start_stage(format!("listing {}", root.display()), 0);
+    let streaming = selection.streaming;
+    let kind = streaming.map(|options| options.kind).unwrap_or_default();
     let mut listing = with_server_progress(&root, progress, || {
-        remote_files(files, &url.to_string_lossy(), environment)
+        files_of_kind(files, &url.to_string_lossy(), environment, kind)
     })?;
     if let Some(list) = selection.earlier_list {
         let is_named = |file: &_| list.find(&list_name(&root, &listing.entry, file)).is_some();
         listing.files.retain(is_named);
     }
-    let streaming = selection.streaming;
-    let streamed = listing
-        .files
-        .extract_if(.., |file| streaming.is_some() && is_streamed(file));
-    let streamed = Vec::from_iter(streamed);
+    let stays_remote = |file: &mut RemoteFile| streaming.is_some() && is_streamed(file);
+    let streamed = Vec::from_iter(listing.files.extract_if(.., stays_remote));
     let origin = origin(&root, base_of(&root, &listing.entry).to_owned());
     progress.start_stage("waiting for another download of the same data", 0);
     let _lease = store.lease(&origin.key(), progress)?;

@@ -28,6 +28,7 @@ pub fn image_input(spec: &DataSpec, shape: ImageShape) -> Option<ImageInput> {
     let (mean, std) = normalisation::mean_and_std(shape, &spec.mean, &spec.std);
     let images = match &spec.files {
         DataFiles::Images(images) => images,
+        DataFiles::Raw(_) => return None,
         DataFiles::Idx(_) | DataFiles::Cifar10 { .. } | DataFiles::Cifar100 { .. } => {
             if shape.width != shape.height {
                 return None;

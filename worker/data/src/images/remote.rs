@@ -17,7 +17,7 @@ use super::sheet::{self, FILE_COLUMNS, Sheet};
 use super::sources;
 use crate::files::Files;
 use crate::files::archive::Format;
-use crate::stream::INDEX_EXTENSION;
+use crate::stream::{INDEX_EXTENSION, IndexKind};
 
 /// A Parquet file ends with the length of its footer and four magic bytes.
 const PARQUET_TAIL_BYTES: u64 = 8;
@@ -49,6 +49,16 @@ pub(crate) fn remote_files(
     address: &str,
     environment: &Environment,
 ) -> Result<RemoteFiles, ImagesError> {
+    files_of_kind(disk, address, environment, IndexKind::Images)
+}
+
+/// Like [`remote_files`]. For raw samples, lists only the shards that are directly at `address`.
+pub(crate) fn files_of_kind(
+    disk: &Files,
+    address: &str,
+    environment: &Environment,
+    kind: IndexKind,
+) -> Result<RemoteFiles, ImagesError> {
     let (remote, entry) = open(address, environment)?;
     let mut index_files = None;
     let mut list_matching = |prefix: &str| {
@@ -63,9 +73,17 @@ pub(crate) fn remote_files(
     let mut files = match (sources::expand_range(&entry), entry.split_once('*')) {
         (Some(names), _) => add_classes_file(&remote, find_all(&remote, &Vec::from_iter(names))?)?,
         (None, Some((prefix, _))) => add_classes_file(&remote, list_matching(prefix)?)?,
+        (None, None) if !entry.is_empty() && kind == IndexKind::Raw => vec![remote.stat(&entry)?],
         (None, None) if !entry.is_empty() => expand_file(disk, &remote, remote.stat(&entry)?)?,
         (None, None) => list_matching("")?,
     };
+    if kind == IndexKind::Raw {
+        let is_shard = |name: &str| sources::is_packed(name) && !is_junk_name(name);
+        files.retain(|file| is_shard(&file.name) && !file.name.contains('/'));
+        if files.is_empty() {
+            return Err(crate::raw::no_shards(Path::new(address)));
+        }
+    }
     files.sort_by(|a, b| a.name.cmp(&b.name));
     files.dedup_by(|a, b| a.name == b.name);
     Ok(RemoteFiles {
@@ -82,13 +100,14 @@ pub(crate) fn written_after(
     address: &str,
     environment: &Environment,
     time: SystemTime,
+    kind: IndexKind,
 ) -> Result<Vec<String>, ImagesError> {
     let (remote, entry) = open(address, environment)?;
     // A manifest may name any file of its folder.
     let prefix = entry.split_once(['*', '{']).map_or("", |(start, _)| start);
     let mut newer = remote.list_written_after(prefix, time)?;
     if !newer.is_empty() {
-        let files = remote_files(&Files::default(), address, environment)?.files;
+        let files = files_of_kind(&Files::default(), address, environment, kind)?.files;
         newer.retain(|newer| {
             files
                 .binary_search_by_key(&&newer.name, |file| &file.name)

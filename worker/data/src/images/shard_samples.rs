@@ -98,7 +98,7 @@ impl Content {
             }
             ShardIndex::Footer(footer) => return Ok(Some(Self::RowGroups(footer.groups.into()))),
             ShardIndex::Tar(tar) => SampleTable::from_index(&tar),
-            ShardIndex::Parquet(_) => None,
+            ShardIndex::Parquet(_) | ShardIndex::Raw(_) => None,
         };
         let Some(mut table) = table else {
             return Ok(None);

@@ -157,7 +157,7 @@ pub(crate) fn is_packed(name: &str) -> bool {
 }
 
 /// Returns a pattern such as `train*.tar` for each split that the file names mention.
-fn split_patterns(packed: &[PathBuf]) -> Vec<String> {
+pub(crate) fn split_patterns(packed: &[PathBuf]) -> Vec<String> {
     let mut splits = Vec::new();
     for name in packed {
         let name = name.to_string_lossy();
@@ -191,7 +191,7 @@ pub(crate) fn matches_pattern(pattern: &str, name: &str) -> bool {
 }
 
 /// The files that match a pattern such as `train-{0000..0127}.tar` or `train-*.tar`.
-fn expand_pattern(files: &Files, path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
+pub(crate) fn expand_pattern(files: &Files, path: &Path) -> Result<Vec<PathBuf>, ImagesError> {
     let folder = path.parent().unwrap_or(Path::new(""));
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if let Some(names) = expand_range(&name) {

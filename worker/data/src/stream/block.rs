@@ -187,7 +187,7 @@ impl DecodedBlock {
     }
 }
 
-pub(super) fn check_block_size(object: &Path, bytes: u64) -> Result<(), ImagesError> {
+pub(crate) fn check_block_size(object: &Path, bytes: u64) -> Result<(), ImagesError> {
     if bytes <= MAX_BLOCK_BYTES {
         return Ok(());
     }
@@ -200,7 +200,7 @@ pub(super) fn check_block_size(object: &Path, bytes: u64) -> Result<(), ImagesEr
     Err(unusable(object, reason))
 }
 
-pub(super) fn length(bytes: &Range<u64>) -> u64 {
+pub(crate) fn length(bytes: &Range<u64>) -> u64 {
     bytes.end.saturating_sub(bytes.start)
 }
 

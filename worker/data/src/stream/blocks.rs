@@ -19,7 +19,7 @@ const BLOCKS_PER_WINDOW: u64 = 64;
 const BLOCKS_PER_SHUFFLED_WINDOW: u64 = 8;
 
 /// The target size of a block. Downloading this much takes about as long as a bucket's latency.
-const MAX_MERGED_BYTES: u64 = 4_000_000;
+pub(crate) const MAX_MERGED_BYTES: u64 = 4_000_000;
 
 /// By default, a small dataset is divided into at least this many blocks, so that the windows of 8
 /// data shards (the parts of a batch) together cover a sixteenth of the dataset.
@@ -69,14 +69,23 @@ impl Blocks {
         images: impl Iterator<Item = SampleRun<O>> + Clone,
         shuffle_mb: Option<u32>,
     ) -> Self {
-        let window_bytes = shuffle_mb.map(|megabytes| u64::from(megabytes) * 1_000_000);
         // The target size of a block. Without `shuffle_mb`, a trial merge measures the split's
         // size.
-        let merged_bytes = match window_bytes {
+        let merged_bytes = match shuffle_mb {
             Some(_) => Self::part_bytes(shuffle_mb),
             None => Self::merge(images.clone(), MAX_MERGED_BYTES).bytes / MIN_DEFAULT_BLOCKS,
         };
-        let blocks = Self::merge(images, merged_bytes.min(MAX_MERGED_BYTES));
+        Self::with_size(images, merged_bytes.min(MAX_MERGED_BYTES), shuffle_mb)
+    }
+
+    /// Like [`Self::new`], with blocks of about `merged_bytes`.
+    pub(crate) fn with_size<O: PartialEq>(
+        images: impl Iterator<Item = SampleRun<O>>,
+        merged_bytes: u64,
+        shuffle_mb: Option<u32>,
+    ) -> Self {
+        let window_bytes = shuffle_mb.map(|megabytes| u64::from(megabytes) * 1_000_000);
+        let blocks = Self::merge(images, merged_bytes);
         // By default a window has `BLOCKS_PER_WINDOW` blocks, or proportionally fewer if the blocks
         // are larger than `MAX_MERGED_BYTES`.
         let per_window = match window_bytes {
@@ -198,8 +207,19 @@ impl Blocks {
 
     /// The byte range of the block that contains the image of `sample`.
     pub(crate) fn range_with(&self, sample: usize) -> Range<u64> {
-        let next = self.starts.partition_point(|start| *start <= sample as u64);
-        self.ranges[next - 1].clone()
+        self.range(self.block_of(sample as u64))
+    }
+
+    pub(crate) fn block_of(&self, sample: u64) -> u64 {
+        self.starts.partition_point(|start| *start <= sample) as u64 - 1
+    }
+
+    pub(crate) fn range(&self, block: u64) -> Range<u64> {
+        self.ranges[block as usize].clone()
+    }
+
+    pub(crate) fn total_samples(&self) -> u64 {
+        self.starts[self.ranges.len()]
     }
 }
 

@@ -2,6 +2,8 @@
 //! offset, label and checksum of each image, so that a job can stream the shard without scanning it
 //! first.
 
+mod raw;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
@@ -17,7 +19,7 @@ use serde_json::json;
 
 use super::indexing::Info;
 use super::shard_index::{
-    INFO_FILE, MAX_INDEX_BYTES, ShardIndex, index_file_name, index_with_checksums,
+    INFO_FILE, IndexKind, MAX_INDEX_BYTES, ShardIndex, index_file_name, index_with_checksums,
 };
 use crate::files::Files;
 use crate::images::error::{invalid, unusable};
@@ -44,6 +46,7 @@ pub struct IndexReport {
     pub written: u64,
     /// The number of shards whose index was already up to date.
     pub unchanged: u64,
+    /// The number of images, or of raw samples.
     pub images: u64,
     /// Files that have the name of an index file but some other content. They were left unchanged.
     pub foreign: Vec<String>,
@@ -82,20 +85,21 @@ enum Folder {
 }
 
 /// Writes an index for each tar shard at `location` that has no current one. `location` is a local
-/// folder, or a folder, pattern or shard in a bucket. Folders also get an [`INFO_FILE`], unless
-/// they have one.
+/// folder, or a folder, pattern or shard in a bucket. Folders of images also get an
+/// [`INFO_FILE`], unless they have one.
 ///
 /// # Errors
 /// If there is no tar shard, one is damaged, or a file can't be read or written.
 pub fn write_indexes(
     location: &Path,
+    kind: IndexKind,
     existing: ExistingIndexes,
     environment: &Environment,
     progress: &Arc<Progress>,
 ) -> Result<IndexReport, ImagesError> {
     let root = download::root_name(location);
     progress.start_stage(format!("listing {}", root.display()), 0);
-    let (folder, mut shards, is_whole_folder) = Folder::list(location, environment)?;
+    let (folder, mut shards, is_whole_folder) = Folder::list(location, environment, kind)?;
     let mut report = IndexReport::default();
     for RemoteFile { name, .. } in &shards {
         if name.ends_with(".tar.gz") || name.ends_with(".tgz") {
@@ -115,7 +119,10 @@ pub fn write_indexes(
     let bytes = sizes.fold(0, u64::saturating_add);
     progress.start_stage(format!("indexing {}", root.display()), bytes);
     let outcomes = parallel_map(CONCURRENT_SHARDS, shards.len(), |number| {
-        let outcome = folder.index(&shards[number], existing)?;
+        let outcome = match kind {
+            IndexKind::Images => folder.index(&shards[number], existing)?,
+            IndexKind::Raw => folder.index_raw(&shards[number], existing)?,
+        };
         progress.advance(shards[number].bytes.unwrap_or(0))?;
         Ok::<_, ImagesError>(outcome)
     })?;
@@ -125,7 +132,7 @@ pub fn write_indexes(
             Outcome::Written(contents) => (&mut report.written, contents),
             Outcome::Unchanged(contents) => (&mut report.unchanged, contents),
             Outcome::Foreign => {
-                report.foreign.push(index_file_name(&shard.name));
+                report.foreign.push(kind.file_name(&shard.name));
                 continue;
             }
         };
@@ -136,7 +143,7 @@ pub fn write_indexes(
         }
         counts.push((Path::new(&shard.name), contents));
     }
-    if is_whole_folder && report.foreign.is_empty() {
+    if kind == IndexKind::Images && is_whole_folder && report.foreign.is_empty() {
         report.warnings.extend(folder.write_counts(&counts)?);
     }
     Ok(report)
@@ -167,12 +174,13 @@ impl Folder {
     fn list(
         location: &Path,
         environment: &Environment,
+        kind: IndexKind,
     ) -> Result<(Self, Vec<RemoteFile>, bool), ImagesError> {
         let disk = Files::default();
         if is_remote(location) {
             let address = location.to_string_lossy();
             let writer = remote::open(&address, environment)?.0.writer()?;
-            let listing = remote::remote_files(&disk, &address, environment)?;
+            let listing = remote::files_of_kind(&disk, &address, environment, kind)?;
             let folder = Self::Bucket(listing.remote, writer);
             return Ok((folder, listing.files, listing.entry.is_empty()));
         }
@@ -210,12 +218,16 @@ impl Folder {
         }
         let tar = index_with_checksums(&self.open(shard)?, &path)?;
         let contents = Contents::from(&tar);
-        // Writing to a bucket replaces nothing, so the old index is deleted first.
-        if let (Self::Bucket(_, writer), Some(_)) = (self, existing) {
-            writer.delete(&name)?;
-        }
-        self.write(&name, &ShardIndex::Tar(tar).to_json())?;
+        self.replace(&name, &ShardIndex::Tar(tar).to_json(), existing.is_some())?;
         Ok(Outcome::Written(contents))
+    }
+
+    fn replace(&self, name: &str, bytes: &[u8], exists: bool) -> Result<(), ImagesError> {
+        // Writing to a bucket replaces nothing, so the old file is deleted first.
+        if let (Self::Bucket(_, writer), true) = (self, exists) {
+            writer.delete(name)?;
+        }
+        self.write(name, bytes)
     }
 
     /// Writes each folder's `INFO_FILE`, which lists the number of images per shard, and returns

@@ -9,11 +9,12 @@
 //!
 //! With `data.lazy_index`, source 2 is tried first, and also applies to sorted shards that have
 //! index files. Parquet files are scanned, unless `data.lazy_index` is set and their footers have
-//! enough information (`footers`).
+//! enough information (`footers`). For raw samples, `raw::index` describes the sources.
 
 mod counts;
 mod footers;
 mod index_files;
+mod options;
 mod scans;
 mod shared_scans;
 
@@ -22,27 +23,29 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use convoy_common::spec::{Balance, DataFiles, JobSpec};
 use convoy_inputs::{
     Claim, ContentId, EntryKind, ObjectWriter, digest_of, entry_name, parallel_map,
 };
 use convoy_stores::{RemoteFile, StoreError};
 
-pub(super) use self::counts::Info;
-use self::counts::{Counter, LazyIndex};
+use self::counts::Counter;
+pub(crate) use self::counts::Info;
 pub(crate) use self::footers::FooterOptions;
 use self::index_files::IndexFiles;
+pub use self::options::IndexOptions;
 pub use self::scans::{IndexPeer, ScanStore, ScanTask, SendToPeer};
 use self::shared_scans::SharedScans;
 use super::objects;
-use super::shard_index::{MAX_INDEX_BYTES, ShardIndex};
+use super::shard_index::{INFO_FILE, IndexKind, MAX_INDEX_BYTES, ShardIndex};
 use crate::files::Files;
 use crate::images::error::unusable;
 use crate::images::folders::{has_extension, is_image};
 use crate::images::layouts::webdataset;
+use crate::images::lookup::parent;
 use crate::images::names::SplitRole;
 use crate::images::remote::RemoteFiles;
 use crate::images::{ImagesError, download, sources};
+use crate::raw::index::{Counts, RawIndex};
 
 /// Limits the samples that a data check loads, because each takes about 200 bytes of memory.
 const MAX_CHECKED_SAMPLES: u64 = if cfg!(test) { 5_000 } else { 2_000_000 };
@@ -52,41 +55,6 @@ const CONCURRENT_REQUESTS: usize = 48;
 
 /// A shard, with its position among those of an address.
 type NumberedShard<'a> = (usize, &'a RemoteFile);
-
-#[derive(Clone, Default)]
-pub struct IndexOptions {
-    /// The number of classes, if the spec sets it.
-    pub classes: Option<u32>,
-    /// Whether every label must be known before training.
-    pub needs_all_labels: bool,
-    pub(crate) lazy: Option<LazyIndex>,
-    pub(crate) footers: Option<FooterOptions>,
-    /// Set by commands that only check data. Only evenly spaced tar shards of about this total size
-    /// are scanned, and the others are treated as empty. If indexed shards have very many samples,
-    /// some of them are skipped too. [`Files::is_sampled`] reports whether any shard was skipped.
-    pub max_scanned_bytes: Option<u64>,
-    /// Only tar shards whose names start with this prefix are scanned; the others are treated as
-    /// empty.
-    pub scanned_prefix: Vec<u8>,
-    pub peers: Vec<IndexPeer>,
-}
-
-impl IndexOptions {
-    #[must_use]
-    pub fn from_spec(spec: &JobSpec) -> Self {
-        let is_balanced = spec.training.balance_classes != Balance::None;
-        let Some(DataFiles::Images(images)) = spec.data_files() else {
-            return Self::default();
-        };
-        Self {
-            classes: spec.model.classes,
-            needs_all_labels: is_balanced || counts::requires_scan(images),
-            lazy: LazyIndex::from_spec(images),
-            footers: FooterOptions::from_spec(images).filter(|_| images.lazy_index),
-            ..Self::default()
-        }
-    }
-}
 
 /// Indexes the objects at one address.
 pub(crate) struct Indexer<'a> {
@@ -319,6 +287,9 @@ impl<'a> Indexes<'a> {
         scans: &SharedScans<'_>,
         index_files: &IndexFiles,
     ) -> Result<(), ImagesError> {
+        if self.indexer.options.kind == IndexKind::Raw {
+            return self.add_raw_counts();
+        }
         let counter = Counter {
             indexer: self.indexer,
             scans,
@@ -334,6 +305,26 @@ impl<'a> Indexes<'a> {
             // A shard that was just left out keeps its empty index.
             if self.contents[number].is_none() {
                 self.store_shared(number, &shard.into())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_raw_counts(&mut self) -> Result<(), ImagesError> {
+        if !self.indexer.options.uses_raw_counts {
+            return Ok(());
+        }
+        let shards = self.lacking_tars();
+        let Some((_, first)) = shards.first() else {
+            return Ok(());
+        };
+        // All shards of an address are in one folder.
+        let name = parent(&self.indexer.name(first)).join(INFO_FILE);
+        let json = self.indexer.read_optional(INFO_FILE)?;
+        let counts = Counts::parse(self.indexer.disk, &name, &json);
+        for (number, shard) in shards {
+            if let Some(index) = counts.index(Path::new(&shard.name), shard.bytes.unwrap_or(0)) {
+                self.contents[number] = Some(self.store(shard, &ShardIndex::Raw(index))?);
             }
         }
         Ok(())
@@ -377,6 +368,10 @@ impl<'a> Indexes<'a> {
     fn treat_as_empty(&mut self, number: usize) -> Result<(), ImagesError> {
         self.indexer.disk.mark_sampled();
         let shard = self.shards[number];
+        if self.indexer.options.kind == IndexKind::Raw {
+            let empty = RawIndex::empty(shard.bytes.unwrap_or(0));
+            return self.store_shared(number, &ShardIndex::Raw(empty));
+        }
         let mut empty = webdataset::TarIndex::default();
         empty.bytes = shard.bytes.unwrap_or(0);
         self.store_shared(number, &ShardIndex::Tar(empty))
@@ -390,7 +385,7 @@ fn are_in_same_split((_, first): &NumberedShard<'_>, (_, second): &NumberedShard
     first.parent() == second.parent() && SplitRole::from_path(first) == SplitRole::from_path(second)
 }
 
-fn store(writer: &ObjectWriter<'_>, bytes: &[u8]) -> Result<ContentId, ImagesError> {
+pub(crate) fn store(writer: &ObjectWriter<'_>, bytes: &[u8]) -> Result<ContentId, ImagesError> {
     /// Temporary names must differ even for equal content, since they are renamed in batches.
     static NEXT_NAME: AtomicU64 = AtomicU64::new(0);
     let name = NEXT_NAME.fetch_add(1, Ordering::Relaxed);

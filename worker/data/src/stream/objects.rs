@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use convoy_inputs::{MAX_LIST_BYTES, PinnedFiles, digest_of};
 use convoy_stores::{Environment, Remote, RemoteFile, StoreError};
 
+use super::IndexKind;
 use super::block::{Block, DecodedBlock, Encoding, check_block_size, length};
 use super::tar_parts::{PartLocations, RemoteShard};
 use crate::files::Files;
@@ -79,6 +80,7 @@ pub(crate) fn find_foreign_object(
     environment: &Environment,
     pinned: &PinnedFiles,
     is_open: &dyn Fn(&str) -> bool,
+    kind: IndexKind,
 ) -> Result<Option<String>, ImagesError> {
     let (root, address) = (download::root_name(address), address.to_string_lossy());
     let entry = remote::entry_of(&address)?;
@@ -87,7 +89,7 @@ pub(crate) fn find_foreign_object(
     let mut files = read_table(pinned, &root)?;
     files.retain(|file| !is_open(&address_of(file)));
     if !files.is_empty() {
-        let listed = remote::remote_files(&Files::default(), &address, environment)?.files;
+        let listed = remote::files_of_kind(&Files::default(), &address, environment, kind)?.files;
         files.retain(|file| {
             let found = listed.binary_search_by(|other| other.name.cmp(&file.name));
             found.is_err()

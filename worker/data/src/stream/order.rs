@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use convoy_common::ids::EpochIndex;
+use convoy_common::ids::{EpochIndex, ShardIndex};
 use convoy_common::order::{SampleOrder, hash_u64};
 use convoy_common::partition::{EpochPlan, part};
 
@@ -70,12 +70,29 @@ impl WindowOrder {
         let share = self.share_start(shard)..self.share_start(shard + 1);
         // The number of samples of its share that this data shard consumed in the epoch's earlier
         // steps.
-        let used = self.used_before(step, shard + 1) - self.used_before(step, shard);
+        let used = self.plan.shard_samples_before(step, request.shard);
         // The index in the sequence before the window is shuffled: the share's start, plus what
         // earlier steps used, plus the offset of `position` in this micro-batch.
         let index = share.start + used + position - self.plan.shard(step, request.shard).start;
-        let sequence = self.sequence(request.epoch);
-        let range = sequence.window(&share, index, self.blocks.per_window);
+        self.sample_in(request.epoch, &share, index)
+    }
+
+    /// For a source of a mixture, whose passes don't follow the plan: the pass and the sample of a
+    /// data shard's draw `number`. There must be a sample for each data shard.
+    pub(crate) fn repeated_sample(&self, shard: ShardIndex, number: u64) -> (EpochIndex, u64) {
+        let shards = self.plan.data_shards().into();
+        let share = part(self.blocks.total_samples(), shards, shard.0.into());
+        let share_samples = share.end - share.start;
+        // The orders repeat after 2^32 passes.
+        let pass = EpochIndex((number / share_samples) as u32);
+        let (sample, _) = self.sample_in(pass, &share, share.start + number % share_samples);
+        (pass, sample)
+    }
+
+    /// The sample that takes the place of `index` in the sequence once its window is shuffled.
+    fn sample_in(&self, epoch: EpochIndex, share: &Range<u64>, index: u64) -> (u64, Window<'_>) {
+        let sequence = self.sequence(epoch);
+        let range = sequence.window(share, index, self.blocks.per_window);
         let window = Window {
             blocks: &self.blocks,
             sequence,
@@ -83,8 +100,7 @@ impl WindowOrder {
         };
         let start = window.range.start;
         // Mixing the window's start into the seed gives each window its own permutation.
-        let shuffle =
-            SampleOrder::new(self.seed ^ hash_u64(start), request.epoch, window.samples());
+        let shuffle = SampleOrder::new(self.seed ^ hash_u64(start), epoch, window.samples());
         (window.sample(shuffle.sample_at(index - start)), window)
     }
 
@@ -103,21 +119,10 @@ impl WindowOrder {
     /// leftover samples that don't fill a batch, so that the shuffle of each share's last window
     /// decides which samples are left out.
     fn share_start(&self, shard: u64) -> u64 {
-        let samples = self.blocks.samples(self.blocks.count() - 1).end;
+        let samples = self.blocks.total_samples();
         let left_out = samples - self.plan.samples();
         let left_out_before = part(left_out, self.plan.data_shards().into(), shard).start;
-        self.used_before(self.plan.steps(), shard) + left_out_before
-    }
-
-    /// The number of samples that the first `shards` data shards consume in the first `steps`
-    /// steps. Batches come in only two sizes, so this needs no loop.
-    fn used_before(&self, steps: u64, shards: u64) -> u64 {
-        let small_size = self.plan.samples() / self.plan.steps();
-        // A large batch has one sample more than a small one, so the surplus counts the large ones.
-        let large_batches = self.plan.batch(steps).start - small_size * steps;
-        // What the first `shards` data shards take of one batch of this size.
-        let used = |size| part(size, self.plan.data_shards().into(), shards).start;
-        (steps - large_batches) * used(small_size) + large_batches * used(small_size + 1)
+        self.plan.samples_of_first(self.plan.steps(), shard) + left_out_before
     }
 
     fn sequence(&self, epoch: EpochIndex) -> Arc<Sequence> {

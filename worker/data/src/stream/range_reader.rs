@@ -1,7 +1,8 @@
-//! Implements `Read` and `Seek` for a remote file with range requests, so that a tar or Parquet
-//! shard can be indexed without downloading it to disk.
+//! Implements `Read` and `Seek` with range requests, so that a tar or Parquet shard can be parsed
+//! without downloading it to disk.
 
 use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use convoy_inputs::Progress;
@@ -9,37 +10,56 @@ use convoy_stores::{Remote, RemoteFile};
 
 use crate::files::locked;
 
+type Fetch = dyn Fn(Range<u64>) -> io::Result<Vec<u8>> + Send + Sync;
+
 /// Each clone has its own position, but all clones share one buffer.
 #[derive(Clone)]
 pub(crate) struct RangeReader {
-    remote: Arc<Remote>,
-    file: RemoteFile,
-    progress: Arc<Progress>,
+    fetch: Arc<Fetch>,
+    length: u64,
     min_request_bytes: u64,
     position: u64,
     /// The latest response, as its offset in the file and its bytes.
     buffer: Arc<Mutex<(u64, Vec<u8>)>>,
+    failure: Arc<Mutex<Option<String>>>,
 }
 
 impl RangeReader {
+    /// Retries while the store is unavailable.
     pub(super) fn new(
         remote: &Arc<Remote>,
         file: &RemoteFile,
         min_request_bytes: u64,
         progress: &Arc<Progress>,
     ) -> Self {
+        let (remote, file, progress) = (Arc::clone(remote), file.clone(), Arc::clone(progress));
+        Self::from_function(file.bytes.unwrap_or(0), min_request_bytes, move |range| {
+            // Advancing by 0 fails once the work has been cancelled, which ends the retries.
+            let on_retry = |_: &str| progress.advance(0).is_ok();
+            let fetched = remote.read_range(&file, range, &on_retry);
+            progress.advance(0).map_err(io::Error::other)?;
+            fetched.map_err(io::Error::other)
+        })
+    }
+
+    /// `fetch` returns the bytes of a range within `length`, or the first of them.
+    pub(crate) fn from_function(
+        length: u64,
+        min_request_bytes: u64,
+        fetch: impl Fn(Range<u64>) -> io::Result<Vec<u8>> + Send + Sync + 'static,
+    ) -> Self {
         Self {
-            remote: Arc::clone(remote),
-            file: file.clone(),
-            progress: Arc::clone(progress),
+            fetch: Arc::new(fetch),
+            length,
             min_request_bytes,
             position: 0,
             buffer: Arc::default(),
+            failure: Arc::default(),
         }
     }
 
     pub(crate) fn length(&self) -> u64 {
-        self.file.bytes.unwrap_or(0)
+        self.length
     }
 
     pub(crate) fn at(&self, position: u64) -> Self {
@@ -49,14 +69,15 @@ impl RangeReader {
         }
     }
 
-    /// Fetches up to `bytes` from the current position. Retries while the store is unavailable.
+    /// Why the latest failed request of any clone has failed.
+    pub(crate) fn take_failure(&self) -> Option<String> {
+        locked(&self.failure).take()
+    }
+
+    /// Fetches up to `bytes` from the current position.
     fn fetch(&self, bytes: u64) -> io::Result<Vec<u8>> {
-        // Advancing by 0 fails once the work has been cancelled, which ends the retries.
-        let on_retry = |_: &str| self.progress.advance(0).is_ok();
-        let range = self.position..(self.position + bytes).min(self.length());
-        let fetched = self.remote.read_range(&self.file, range, &on_retry);
-        self.progress.advance(0).map_err(io::Error::other)?;
-        fetched.map_err(io::Error::other)
+        let range = self.position..(self.position + bytes).min(self.length);
+        (self.fetch)(range).inspect_err(|error| *locked(&self.failure) = Some(error.to_string()))
     }
 }
 

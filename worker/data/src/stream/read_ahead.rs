@@ -31,9 +31,9 @@ pub(crate) trait BlockFinder {
 /// An iterator that passes requests through while looking ahead by one shuffle window (the set of
 /// blocks whose samples are shuffled together). A block therefore stays reserved from before its
 /// first sample is read until after its last.
-pub(crate) struct ReadAhead<I, F> {
+pub(crate) struct ReadAhead<I, F: ?Sized> {
     requests: I,
-    finder: F,
+    finder: Arc<F>,
     reservations: Reservations,
     steps_ahead: usize,
     /// How many of the returned requests may still be in progress.
@@ -50,10 +50,10 @@ pub(crate) struct ReadAhead<I, F> {
     announced: HashMap<ShardIndex, EpochIndex>,
 }
 
-impl<I, F: BlockFinder> ReadAhead<I, F> {
+impl<I, F: BlockFinder + ?Sized> ReadAhead<I, F> {
     pub(crate) fn new(
         requests: I,
-        finder: F,
+        finder: Arc<F>,
         reservations: Reservations,
         window_steps: u64,
         depth: usize,
@@ -111,7 +111,7 @@ impl<I, F: BlockFinder> ReadAhead<I, F> {
 impl<I, F> Iterator for ReadAhead<I, F>
 where
     I: Iterator<Item = BatchRequest>,
-    F: BlockFinder,
+    F: BlockFinder + ?Sized,
 {
     type Item = BatchRequest;
 

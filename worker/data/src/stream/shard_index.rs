@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
+use convoy_common::spec::JobSpec;
 use serde::{Deserialize, Serialize};
 
 use super::block::checksum;
@@ -15,6 +16,7 @@ use crate::images::ImagesError;
 use crate::images::error::unusable;
 use crate::images::layouts::parquet::{FooterIndex, ParquetIndex};
 use crate::images::layouts::webdataset::{self, TarIndex};
+use crate::raw::index::RawIndex;
 
 /// The file that lists the sample count of each tar shard in its folder, in timm's format.
 pub const INFO_FILE: &str = "_info.json";
@@ -23,7 +25,7 @@ pub const INFO_FILE: &str = "_info.json";
 pub const INDEX_EXTENSION: &str = "index";
 
 /// Enough for about ten million samples in one shard.
-pub(super) const MAX_INDEX_BYTES: u64 = 1 << 30;
+pub(crate) const MAX_INDEX_BYTES: u64 = 1 << 30;
 
 /// To change the format, add a variant: jobs record the hashes of these files, so existing ones
 /// must stay readable.
@@ -39,6 +41,35 @@ pub(crate) enum ShardIndex {
     Parquet(ParquetIndex),
     /// A Parquet file of which only the footer was read.
     Footer(FooterIndex),
+    Raw(RawIndex),
+}
+
+/// What is read from the shards, which determines their indexes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum IndexKind {
+    #[default]
+    Images,
+    /// For `format = "raw"`.
+    Raw,
+}
+
+impl IndexKind {
+    #[must_use]
+    pub fn from_spec(spec: &JobSpec) -> Self {
+        spec.raw_data().map_or(Self::Images, |_| Self::Raw)
+    }
+
+    /// What is appended to a shard's name to get the name of its index file.
+    pub(crate) fn extension(self) -> &'static str {
+        match self {
+            Self::Images => INDEX_EXTENSION,
+            Self::Raw => "raw.index",
+        }
+    }
+
+    pub(super) fn file_name(self, shard_name: &str) -> String {
+        format!("{shard_name}.{}", self.extension())
+    }
 }
 
 impl From<CountedShard> for ShardIndex {
@@ -51,7 +82,7 @@ impl From<CountedShard> for ShardIndex {
 }
 
 impl ShardIndex {
-    pub(super) fn parse(shard: &Path, json: &[u8]) -> Result<Self, ImagesError> {
+    pub(crate) fn parse(shard: &Path, json: &[u8]) -> Result<Self, ImagesError> {
         let invalid =
             |reason: &str| unusable(shard, format!("the shard's index is invalid: {reason}"));
         let index: Self =
@@ -75,6 +106,7 @@ impl ShardIndex {
             Self::Counted(shard) | Self::Divided(shard) => shard.is_consistent(),
             Self::Parquet(_) => true,
             Self::Footer(index) => index.groups.is_consistent(),
+            Self::Raw(index) => index.is_consistent(),
         }
     }
 
@@ -83,10 +115,11 @@ impl ShardIndex {
     pub(super) fn is_scan(start: &[u8]) -> bool {
         let start = String::from_utf8_lossy(start);
         let lists_samples = start.starts_with("{\"tar\"") || start.starts_with("{\"parquet\"");
-        lists_samples && !start.contains("\"crc\":")
+        let is_raw_scan = start.starts_with("{\"raw\":{\"is_scan\":true");
+        is_raw_scan || (lists_samples && !start.contains("\"crc\":"))
     }
 
-    pub(super) fn to_json(&self) -> Vec<u8> {
+    pub(crate) fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("an index has only texts and numbers")
     }
 }
@@ -103,14 +136,15 @@ pub(super) fn check_count(shard: &Path, found: usize, expected: usize) -> Result
 }
 
 pub(super) fn index_file_name(shard_name: &str) -> String {
-    format!("{shard_name}.{INDEX_EXTENSION}")
+    IndexKind::Images.file_name(shard_name)
 }
 
-/// Whether [`write_index_file`] writes files of this name.
+/// Whether this is the name of a tar shard's index file.
 #[must_use]
 pub fn is_index_file(name: &str) -> bool {
-    name.strip_suffix(INDEX_EXTENSION)
-        .is_some_and(|shard| shard.ends_with(".tar."))
+    let kinds = [IndexKind::Images, IndexKind::Raw].into_iter();
+    let mut shards = kinds.filter_map(|kind| name.strip_suffix(kind.extension()));
+    shards.any(|shard| shard.ends_with(".tar."))
 }
 
 /// For fuzzing: the offset and size of each image in a tar shard's index, and the shard's length.

@@ -10,6 +10,7 @@ mod parquet_writer;
 mod footers;
 mod indexes;
 mod lazy_index;
+mod raw;
 
 use std::collections::BTreeSet;
 use std::io::{Cursor, Read, Write};

@@ -13,7 +13,7 @@
 mod chunks;
 mod footer;
 mod lazy;
-mod limited;
+pub(crate) mod limited;
 pub mod partitions;
 mod row_groups;
 mod rows;
@@ -43,7 +43,7 @@ use crate::images::samples::SampleList;
 use crate::images::sources::{self, Source};
 use crate::stream::shard_index::ShardIndex;
 
-pub(crate) use chunks::{ChunkFormat, ImageChunk, ParquetIndex, index};
+pub(crate) use chunks::{ChunkFormat, ImageChunk, ParquetIndex, byte_range, index};
 pub(crate) use footer::FooterIndex;
 pub(crate) use row_groups::{LabelChunk, RowGroups};
 pub use schema::ColumnTypes;
@@ -51,7 +51,7 @@ pub use schema::ColumnTypes;
 /// Number of images read into memory at once.
 const IMAGE_BATCH_SIZE: usize = 16;
 
-const UNSUPPORTED_CODEC: &str = "it is compressed with Brotli or LZO, which are not supported; \
+pub(crate) const UNSUPPORTED_CODEC: &str = "it is compressed with Brotli or LZO, which are not supported; \
      write it again with compression=\"zstd\" or \"snappy\"";
 
 struct Table {
@@ -115,7 +115,7 @@ pub(crate) fn read(request: &SplitRequest<'_>) -> Result<SampleList, ImagesError
 }
 
 /// Turns a panic into an error, since third-party code parses untrusted files here.
-fn catch_reader_panic<T>(
+pub(crate) fn catch_reader_panic<T>(
     path: &Path,
     read: impl FnOnce() -> Result<T, ImagesError>,
 ) -> Result<T, ImagesError> {

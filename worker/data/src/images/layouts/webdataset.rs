@@ -272,7 +272,9 @@ pub fn scan(
             placeholders(images.len(), groups.rows(), groups.classes),
             groups.classes,
         ),
-        Some(ShardIndex::Parquet(_)) => return Err(unusable(path, "it is not a tar archive")),
+        Some(ShardIndex::Parquet(_) | ShardIndex::Raw(_)) => {
+            return Err(unusable(path, "it is not a tar archive"));
+        }
     };
     if let Some(warning) = tar.warning {
         files.audit.warn(warning);

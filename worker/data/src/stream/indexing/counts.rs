@@ -51,7 +51,7 @@ impl LazyIndex {
 
 /// The content of `_info.json`.
 #[derive(Default, Deserialize)]
-pub(in crate::stream) struct Info {
+pub(crate) struct Info {
     splits: BTreeMap<String, SplitInfo>,
     /// Written by `convoy data index`. It can have any JSON type, because other programs may use
     /// this key differently.
@@ -67,15 +67,15 @@ struct SplitInfo {
 
 impl Info {
     /// Describes a file that [`Self::parse`] rejects.
-    pub(in crate::stream) const INVALID: &str =
+    pub(crate) const INVALID: &str =
         "not JSON with `filenames` and `shard_lengths` in each entry of `splits`";
 
-    pub(in crate::stream) fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         serde_json::from_str(&decode_text(bytes, INFO_FILE).ok()?).ok()
     }
 
     /// Each shard's name and number of images.
-    pub(in crate::stream) fn into_counts(self) -> impl Iterator<Item = (String, usize)> {
+    pub(crate) fn into_counts(self) -> impl Iterator<Item = (String, usize)> {
         self.splits.into_values().flat_map(SplitInfo::into_counts)
     }
 }

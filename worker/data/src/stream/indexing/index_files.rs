@@ -9,7 +9,8 @@ use convoy_stores::{RemoteFile, StoreError};
 
 use super::{CONCURRENT_REQUESTS, Indexer, is_parquet};
 use crate::images::ImagesError;
-use crate::stream::shard_index::{INDEX_EXTENSION, MAX_INDEX_BYTES, ShardIndex, index_file_name};
+use crate::raw::index::RawIndex;
+use crate::stream::shard_index::{IndexKind, MAX_INDEX_BYTES, ShardIndex, index_file_name};
 
 /// With more tar shards than this, listing the folder is cheaper than requesting each index file.
 /// The Hugging Face Hub also rate-limits such requests.
@@ -70,7 +71,7 @@ impl Indexer<'_> {
         };
         // The listing may include files of other shards with the same prefix, so filter it.
         let is_index = |file: &RemoteFile| {
-            let shard = file.name.strip_suffix(INDEX_EXTENSION);
+            let shard = file.name.strip_suffix(self.options.kind.extension());
             let shard = shard.and_then(|name| name.strip_suffix('.'));
             shard.is_some_and(|shard| tars.binary_search_by_key(&shard, |tar| &tar.name).is_ok())
         };
@@ -101,21 +102,36 @@ impl Indexer<'_> {
         shard: &RemoteFile,
         files: &IndexFiles,
     ) -> Result<Option<ShardIndex>, ImagesError> {
-        let name = index_file_name(&shard.name);
+        let name = self.options.kind.file_name(&shard.name);
         if !files.may_contain(&name) {
             return Ok(None);
         }
         let json = self.read_optional(&name)?;
-        let reason = match ShardIndex::parse(&self.name(shard), &json) {
-            _ if json.is_empty() => return Ok(None),
-            Ok(ShardIndex::Tar(tar)) if Some(tar.bytes) == shard.bytes => {
-                return Ok(Some(ShardIndex::Tar(tar)));
+        if json.is_empty() {
+            return Ok(None);
+        }
+        let index = match self.options.kind {
+            IndexKind::Images => self.parse_image_index(shard, &json),
+            IndexKind::Raw => {
+                RawIndex::from_file(&json, shard.bytes.unwrap_or(0)).map(ShardIndex::Raw)
             }
-            Ok(_) => "written for another version of the shard",
-            Err(_) => "damaged, or not written by `convoy data pack` or `convoy data index`",
         };
-        self.disk.ignore_index(Path::new(&name), reason);
-        Ok(None)
+        Ok(index
+            .inspect_err(|reason| self.disk.ignore_index(Path::new(&name), reason))
+            .ok())
+    }
+
+    /// The error is the reason to ignore the file.
+    fn parse_image_index(
+        &self,
+        shard: &RemoteFile,
+        json: &[u8],
+    ) -> Result<ShardIndex, &'static str> {
+        match ShardIndex::parse(&self.name(shard), json) {
+            Ok(ShardIndex::Tar(tar)) if Some(tar.bytes) == shard.bytes => Ok(ShardIndex::Tar(tar)),
+            Ok(_) => Err("written for another version of the shard"),
+            Err(_) => Err("damaged, or not written by `convoy data pack` or `convoy data index`"),
+        }
     }
 }
 

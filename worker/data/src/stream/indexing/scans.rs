@@ -18,9 +18,10 @@ use super::{is_parquet, store};
 use crate::files::Files;
 use crate::images::layouts::{parquet, webdataset};
 use crate::images::{ImagesError, download, remote, sources};
+use crate::raw::index::RawIndex;
 use crate::stream::objects;
 use crate::stream::range_reader::RangeReader;
-use crate::stream::shard_index::ShardIndex;
+use crate::stream::shard_index::{IndexKind, ShardIndex};
 
 /// The minimum size of a range request. A tar shard is read in large ranges, because its headers
 /// are spread throughout. A Parquet file is read in small ones, because only the short label
@@ -57,17 +58,19 @@ pub struct ScanStore<'a> {
     address: &'a Path,
     root: PathBuf,
     entry: String,
+    kind: IndexKind,
 }
 
 impl<'a> ScanStore<'a> {
     /// # Errors
     /// If `address` is invalid.
-    pub fn open(store: &'a Store, address: &'a Path) -> Result<Self, ImagesError> {
+    pub fn open(store: &'a Store, address: &'a Path, kind: IndexKind) -> Result<Self, ImagesError> {
         Ok(Self {
             store,
             address,
             root: download::root_name(address),
             entry: remote::entry_of(&address.to_string_lossy())?,
+            kind,
         })
     }
 
@@ -86,7 +89,7 @@ impl<'a> ScanStore<'a> {
             ScanTask::Find => Ok(self.find(shard).unwrap_or_default()),
             ScanTask::Scan => {
                 let (remote, _) = remote::open(&self.address.to_string_lossy(), environment)?;
-                let json = scan(&Arc::new(remote), shard, progress)?;
+                let json = scan(&Arc::new(remote), shard, self.kind, progress)?;
                 if let Err(error) = self.keep(shard, &json) {
                     tracing::warn!(%error, "cannot save a shard's index on this node; a later job may have to scan the shard again");
                 }
@@ -167,7 +170,11 @@ impl<'a> ScanStore<'a> {
     /// Returns the store's lookup table for `shard`, and the key of the shard's current version and
     /// size in that table.
     fn stamp(&self, shard: &RemoteFile) -> (Stamps, Stamp) {
-        let key = digest_of(&[b"scan of ", &entry_name(&self.name(shard))[..]].concat());
+        let prefix: &[u8] = match self.kind {
+            IndexKind::Images => b"scan of ",
+            IndexKind::Raw => b"raw scan of ",
+        };
+        let key = digest_of(&[prefix, &entry_name(&self.name(shard))[..]].concat());
         let version = shard.version.as_deref().unwrap_or_default();
         let bytes = shard.bytes.unwrap_or(0).to_le_bytes();
         let stamp = Stamp::new(&[version.as_bytes(), &bytes]);
@@ -179,12 +186,20 @@ impl<'a> ScanStore<'a> {
 pub(super) fn scan(
     remote: &Arc<Remote>,
     file: &RemoteFile,
+    kind: IndexKind,
     progress: &Arc<Progress>,
 ) -> Result<Vec<u8>, ImagesError> {
     let files = Files::new(None, Arc::clone(progress));
     let path = Path::new(remote.address()).join(&file.name);
     let reader = |min_request_bytes| RangeReader::new(remote, file, min_request_bytes, progress);
-    let index = if is_parquet(file) {
+    let index = if kind == IndexKind::Raw {
+        let bytes = if is_parquet(file) {
+            PARQUET_REQUEST_BYTES
+        } else {
+            TAR_REQUEST_BYTES
+        };
+        ShardIndex::Raw(RawIndex::scan(&files, reader(bytes), &path)?)
+    } else if is_parquet(file) {
         ShardIndex::Parquet(parquet::index(
             &files,
             reader(PARQUET_REQUEST_BYTES),

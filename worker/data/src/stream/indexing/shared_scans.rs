@@ -48,7 +48,7 @@ impl<'a> SharedScans<'a> {
         Ok(Self {
             indexer,
             writer,
-            stored: ScanStore::open(writer.store(), indexer.address)?,
+            stored: ScanStore::open(writer.store(), indexer.address, indexer.options.kind)?,
             peers: indexer.options.peers.iter().map(peer).collect(),
             permits: Default::default(),
         })
@@ -115,6 +115,7 @@ impl<'a> SharedScans<'a> {
         let json = scan(
             &self.indexer.listing.remote,
             shard,
+            self.indexer.options.kind,
             self.indexer.disk.progress(),
         )?;
         drop(permit);

@@ -8,7 +8,7 @@ use convoy_common::task::Task;
 use super::*;
 use crate::files::locked;
 use crate::stream::{
-    ExistingIndexes, IndexOptions, IndexReport, ScanStore, ScanTask, write_indexes,
+    ExistingIndexes, IndexKind, IndexOptions, IndexReport, ScanStore, ScanTask, write_indexes,
 };
 
 /// A peer with an input store in `folder`. Also returns the shards that it has scanned.
@@ -21,7 +21,7 @@ fn peer(node: &Node, folder: &TempDir, can_scan: bool) -> (IndexPeer, Arc<Mutex<
         if task == ScanTask::Scan {
             locked(&log).push(shard.name.clone());
         }
-        let stored = ScanStore::open(&store, address).unwrap();
+        let stored = ScanStore::open(&store, address, IndexKind::Images).unwrap();
         stored
             .serve(shard, task, &environment, &Arc::default())
             .ok()
@@ -49,6 +49,7 @@ impl Node {
         let environment = self.source().environment();
         write_indexes(
             Path::new(address),
+            IndexKind::Images,
             ExistingIndexes::Keep,
             &environment,
             &Arc::default(),

@@ -3,7 +3,7 @@
 use super::*;
 use crate::Splits;
 use crate::stream::counted::CountedShard;
-use crate::stream::{ExistingIndexes, write_indexes};
+use crate::stream::{ExistingIndexes, IndexKind, write_indexes};
 
 type ArchiveFiles = Vec<(String, Vec<u8>)>;
 
@@ -124,6 +124,7 @@ fn stale_index_of_the_right_size_is_named_and_its_cure_works() {
     let environment = node.source().environment();
     write_indexes(
         Path::new(address),
+        IndexKind::Images,
         ExistingIndexes::Replace,
         &environment,
         &Arc::default(),

@@ -102,9 +102,10 @@ pub(super) fn require_rows(index: ShardIndex, path: &Path) -> Result<ParquetInde
     match index {
         ShardIndex::Parquet(index) => Ok(index),
         ShardIndex::Footer(_) => Err(mixed_files_error(path)),
-        ShardIndex::Tar(_) | ShardIndex::Counted(_) | ShardIndex::Divided(_) => {
-            Err(unusable(path, "it is not a Parquet file"))
-        }
+        ShardIndex::Tar(_)
+        | ShardIndex::Counted(_)
+        | ShardIndex::Divided(_)
+        | ShardIndex::Raw(_) => Err(unusable(path, "it is not a Parquet file")),
     }
 }
 
@@ -125,7 +126,7 @@ impl Table {
     }
 }
 
-pub(super) fn byte_range(chunk: &ColumnChunkMetaData) -> Range<u64> {
+pub(crate) fn byte_range(chunk: &ColumnChunkMetaData) -> Range<u64> {
     let (start, length) = chunk.byte_range();
     start..start + length
 }
@@ -157,7 +158,7 @@ impl Codec {
 
 impl ChunkFormat {
     /// `None` if the chunk's compression is not supported.
-    pub(super) fn new(chunk: &ColumnChunkMetaData) -> Option<Self> {
+    pub(crate) fn new(chunk: &ColumnChunkMetaData) -> Option<Self> {
         Some(Self {
             rows: chunk.num_values() as usize,
             codec: Codec::from_compression(chunk.compression())?,

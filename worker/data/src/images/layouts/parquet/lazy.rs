@@ -83,7 +83,8 @@ fn common_columns(
             ShardIndex::Parquet(_)
             | ShardIndex::Tar(_)
             | ShardIndex::Counted(_)
-            | ShardIndex::Divided(_) => return Ok(None),
+            | ShardIndex::Divided(_)
+            | ShardIndex::Raw(_) => return Ok(None),
         }
     }
     if !has_class_indexes {

@@ -22,16 +22,27 @@ const MAX_RATIO: u64 = 1_000;
 
 /// The decompressed bytes that all readers of one file may produce together.
 #[derive(Clone)]
-pub(super) struct Budget {
+pub(crate) struct Budget {
     limit_bytes: u64,
     used_bytes: Arc<AtomicU64>,
+    /// What each value costs in addition to its page.
+    value_bytes: u64,
 }
 
 impl Budget {
-    pub(super) fn for_compressed(bytes: u64) -> Self {
+    pub(crate) fn for_compressed(bytes: u64) -> Self {
         Self {
             limit_bytes: bytes.saturating_mul(MAX_RATIO).saturating_add(BASE_BYTES),
             used_bytes: Arc::default(),
+            value_bytes: 0,
+        }
+    }
+
+    /// For a reader that keeps every value, since a few bytes can encode billions of nulls.
+    pub(crate) fn with_value_bytes(self, bytes: usize) -> Self {
+        Self {
+            value_bytes: bytes as u64,
+            ..self
         }
     }
 
@@ -48,13 +59,13 @@ impl Budget {
     }
 }
 
-pub(super) struct LimitedFile<R> {
+pub(crate) struct LimitedFile<R> {
     file: R,
     budget: Budget,
 }
 
 impl<R> LimitedFile<R> {
-    pub(super) fn new(file: R, budget: Budget) -> Self {
+    pub(crate) fn new(file: R, budget: Budget) -> Self {
         Self { file, budget }
     }
 }
@@ -131,7 +142,8 @@ impl PageReader for LimitedPages {
     fn get_next_page(&mut self) -> Result<Option<Page>> {
         let page = self.pages.get_next_page()?;
         if let Some(page) = &page {
-            self.budget.spend(page.buffer().len() as u64)?;
+            let values = u64::from(page.num_values()) * self.budget.value_bytes;
+            self.budget.spend(page.buffer().len() as u64 + values)?;
         }
         Ok(page)
     }
@@ -184,6 +196,7 @@ mod tests {
             let budget = Budget {
                 limit_bytes,
                 used_bytes: Arc::default(),
+                value_bytes: 0,
             };
             let file = LimitedFile::new(SerializedFileReader::new(bytes.clone()).unwrap(), budget);
             let rows: Result<Vec<_>> = file.get_row_iter(None).unwrap().collect();
