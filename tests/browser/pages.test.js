@@ -86,7 +86,7 @@ test('a job that skips samples says how many', async (t) => {
   const job = Object.assign(fixture.cluster.jobs.at(-1), { skippedSamples });
   const { page, close } = await openPage(shared.browser, fixture.address);
   await page.goto(`/jobs/${job.id}`);
-  await page.getByText('Skipped as broken: 3 of 480 training and 1 of 12 test samples').waitFor();
+  await page.getByText('Skipped as broken or dropped: 3 of 480 training and 1 of 12 test samples').waitFor();
   await close();
 });
 

@@ -1,6 +1,7 @@
 //! Tests that jobs which train the user's Python script keep every promise.
 
 mod compiled;
+mod decoding;
 mod edits;
 mod finishing;
 mod frameworks;

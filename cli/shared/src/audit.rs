@@ -159,7 +159,7 @@ fn verdict_on_samples(ledger: &Ledger, audit: &Audit) -> String {
             ""
         };
         format!(
-            "; {bound}{} of them skipped as broken",
+            "; {bound}{} of them skipped as broken or dropped",
             grouped(skipped.train)
         )
     });

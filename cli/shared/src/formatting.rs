@@ -101,7 +101,10 @@ pub fn printable_lines(text: &str) -> String {
 /// Describes the samples that a job skips, with a hint on how to identify them.
 #[must_use]
 pub fn skipped_samples(skipped: SkippedSamples) -> String {
-    format!("{skipped} are broken; `convoy validate` lists the files")
+    format!(
+        "{skipped} are broken or dropped; `convoy validate` lists broken images, and `convoy logs` \
+         the samples that a script can't decode"
+    )
 }
 
 #[cfg(test)]

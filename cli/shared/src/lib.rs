@@ -22,6 +22,7 @@ pub mod not_finite;
 pub mod packages;
 pub mod profile;
 pub mod queue;
+pub mod raw_data;
 pub mod result_file;
 mod runtime;
 pub mod script_arguments;

@@ -114,6 +114,10 @@ pub fn download_store(spec: &JobSpec) -> Option<PathBuf> {
 
 /// The `[data]` table, for commands that need Convoy's readers.
 pub fn data_table(spec: &JobSpec) -> Result<&DataSpec, UsageError> {
+    if spec.has_decode() {
+        let error = UsageError::new("only the spec's script can decode its data");
+        return Err(error.hint("to see decoded samples, use `convoy replay` with --report"));
+    }
     spec.data.as_ref().ok_or_else(|| {
         UsageError::new("the spec has no [data] section, because its script loads the data")
             .hint("to inspect samples, call the script's dataset() in Python")

@@ -190,7 +190,7 @@ fn hub_estimate(files: u64, max_workers: u32) -> Diagnostic {
 
 /// Warns if a node's cache can't hold the windows of all data shards. One node may have to train
 /// all of them, from the start or after the other nodes are lost.
-fn cache_warning(spec: &JobSpec, window_bytes: u64) -> Option<Diagnostic> {
+pub(crate) fn cache_warning(spec: &JobSpec, window_bytes: u64) -> Option<Diagnostic> {
     let (cache, shards) = (
         spec.streaming()?.cache_bytes(),
         u64::from(spec.data_shards()),

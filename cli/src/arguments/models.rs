@@ -53,7 +53,8 @@ pub(crate) struct NewArguments {
     /// Choose the batch size and precision for one GPU per worker.
     #[arg(long, requires = "workers")]
     pub(crate) gpus: bool,
-    /// For a script without dataset(): feed it this dataset through Convoy's readers.
+    /// For a script without dataset(): feed it this dataset through Convoy's readers. If the script
+    /// defines decode(sample), this is a folder, pattern or URL of tar shards or Parquet files.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) data: Option<PathBuf>,
     /// For a script: set this key in the spec, such as training.epochs=30, training.global_batch=8

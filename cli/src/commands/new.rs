@@ -10,6 +10,7 @@ mod network;
 mod packages;
 mod parameters;
 mod project;
+mod raw_data;
 mod recipe;
 mod script;
 mod script_template;

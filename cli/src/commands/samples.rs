@@ -17,6 +17,7 @@ use convoy_cli::result_file;
 use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::sample_plan::SamplePlan;
+use convoy_common::skipped::SkippedSamples;
 use convoy_common::spec::JobSpec;
 use convoy_output::eprint_line;
 use convoy_replay::inspection::SampleDescription;
@@ -93,6 +94,7 @@ async fn find_suspects(
     // recorded one shows how many losses are missing.
     let visits_until = |step| plan.samples_before(StepIndex(step));
     let expected_visits = (visits_until(last_step) - visits_until(first_step)) as f64;
+    let kept_visits = expected_visits * kept_share(&spec, ledger.skipped_samples);
 
     let sorter = StepSorter::new(first_step + 1..=last_step);
     let histories = read_histories(job, &spec, sorter, train_samples).await?;
@@ -118,10 +120,18 @@ async fn find_suspects(
         train_samples,
         recorded_samples,
         epochs: expected_visits / train_samples as f64,
-        recorded_share: visits.sum::<u64>() as f64 / expected_visits,
+        recorded_share: visits.sum::<u64>() as f64 / kept_visits.max(1.0),
         samples: indexes.into_iter().map(suspect).collect(),
         class_names,
     })
+}
+
+/// The share of the samples that a script's `decode` has not dropped. Only those have losses.
+fn kept_share(spec: &JobSpec, skipped: Option<SkippedSamples>) -> f64 {
+    match skipped.filter(|_| spec.has_decode()) {
+        Some(dropped) => 1.0 - dropped.train as f64 / dropped.train_samples.max(1) as f64,
+        None => 1.0,
+    }
 }
 
 fn skipped_steps_warning(job: &JobId, skipped: u64) -> Diagnostic {

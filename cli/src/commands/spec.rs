@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use convoy_cli::failure::{UsageError, emit};
 use convoy_cli::formatting::{count, grouped, printable};
 use convoy_cli::spec_file::{self, Workload};
-use convoy_cli::{starting_weights, streaming};
+use convoy_cli::{raw_data, starting_weights, streaming};
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::job_kind::JobKind;
 use convoy_common::sample_plan::SamplePlan;
@@ -128,6 +128,9 @@ fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Res
             );
         return Err(error.into());
     }
+    if spec.has_decode() {
+        return validate_decoding_script(arguments, spec);
+    }
     let checked = spec
         .data
         .as_ref()
@@ -143,6 +146,23 @@ fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Res
     };
     print_verdict(arguments, spec, Some(sizes));
     summary.iter().flatten().for_each(print_line);
+    script_check::print_report(&report);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn validate_decoding_script(
+    arguments: &ValidateArguments,
+    spec: &JobSpec,
+) -> anyhow::Result<ExitCode> {
+    let data = raw_data::check(spec)?;
+    data.warnings.iter().for_each(emit);
+    hash_local_data(spec, None, &arguments.work_dir)?;
+    let report = script_check::check(spec, arguments.python.as_deref(), arguments.gpus)?;
+    let warning = arguments.spec.ranking_warning(&report.metrics);
+    warning.iter().for_each(emit);
+    let plan = SamplePlan::from_spec(spec, data.train_samples)?;
+    print_verdict(arguments, spec, Some((plan, data.describe_splits(&report))));
+    data.summary.iter().for_each(print_line);
     script_check::print_report(&report);
     Ok(ExitCode::SUCCESS)
 }

@@ -36,8 +36,9 @@ impl Ledger {
         let mixture = Mixture::new(&weights, plan.pass);
         let counts_before =
             |step: StepIndex| mixture.counts_before(plan.pass_of(step), step.0 % plan.pass.steps());
+        let whole_epochs = EpochIndex(audit.proven_epochs + audit.inexact_epochs);
         let end = match audit.cut_epoch_samples {
-            0 => StepIndex(plan.epoch_steps(EpochIndex(audit.proven_epochs)).start),
+            0 => StepIndex(plan.epoch_steps(whole_epochs).start),
             _ => self.reached,
         };
         let before_job = counts_before(self.first_step().min(end));

@@ -188,8 +188,8 @@ function skippedSamples(skipped) {
   const splits = [['train', 'training'], ['validation', 'validation'], ['test', 'test']].filter(([key]) => skipped[`${key}_samples`] > 0);
   const counts = splits.map(([key, name]) => `${number(skipped[key])} of ${number(skipped[`${key}_samples`])} ${name}`);
   return h('p', { class: 'notice' },
-    `Skipped as broken: ${skipped.is_lower_bound ? 'at least ' : ''}${counts.slice(0, -1).join(', ')} and ${counts.at(-1)} samples. `,
-    h('code', null, 'convoy validate'), ' lists the files.');
+    `Skipped as broken or dropped: ${skipped.is_lower_bound ? 'at least ' : ''}${counts.slice(0, -1).join(', ')} and ${counts.at(-1)} samples. `,
+    h('code', null, 'convoy validate'), ' lists broken images, and the logs name the samples that a script can’t decode.');
 }
 
 /**

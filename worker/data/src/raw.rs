@@ -12,6 +12,7 @@ pub(crate) mod index;
 mod parquet;
 mod pickle;
 mod shard;
+mod shard_names;
 mod source;
 mod tar;
 
@@ -174,10 +175,10 @@ impl RawData {
         self.0.notes.clone()
     }
 
-    /// The name and the number of samples of each source of the training split.
+    /// The name and the [estimated](Self::estimated_samples) size of each training source.
     pub fn sources(&self) -> impl Iterator<Item = (&str, u64)> {
         let sources = self.0.train.iter();
-        sources.map(|source| (source.name.as_str(), source.samples()))
+        sources.map(|source| (source.name.as_str(), source.estimated_samples))
     }
 
     /// Starts `threads` threads that prefetch up to `depth` batches, and pass each to `finish`.

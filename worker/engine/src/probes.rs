@@ -18,6 +18,8 @@ const MAX_PROBES_AHEAD: usize = 4;
 pub struct ProbesAhead<T> {
     plan: JobPlan,
     recompute_every_steps: u64,
+    /// Whether the probe of a checkpoint needs a batch to be loaded.
+    loads_for_checkpoints: bool,
     /// A batch that was taken stays as `None`, so that it is not loaded again.
     loading: RefCell<Vec<(BatchRequest, Option<T>)>>,
 }
@@ -29,7 +31,17 @@ impl<T> ProbesAhead<T> {
         Self {
             plan,
             recompute_every_steps,
+            loads_for_checkpoints: true,
             loading: RefCell::default(),
+        }
+    }
+
+    /// For a worker that probes its checkpoints with a batch that it has kept.
+    #[must_use]
+    pub fn except_for_checkpoints(self) -> Self {
+        Self {
+            loads_for_checkpoints: false,
+            ..self
         }
     }
 
@@ -99,7 +111,7 @@ impl<T> ProbesAhead<T> {
         let saved_step = step.next();
         let is_saved =
             timeline.is_checkpoint_due(saved_step) && saved_step.0 < timeline.total_steps();
-        let stored = is_saved.then_some(ShardIndex(0));
+        let stored = (is_saved && self.loads_for_checkpoints).then_some(ShardIndex(0));
         recomputed.into_iter().chain(stored).collect()
     }
 }

@@ -24,14 +24,14 @@ def import_script(
     on_gpu: bool,
     classes: int | None,
     data_shards: int,
-    raw_samples: tuple[int, int] | None = None,
+    raw_samples: tuple[list[int], int] | None = None,
 ) -> LossReplica | RankReplica:
     """Imports the script that the job spec names, and returns this worker's *replica* of it.
 
     With `has_ranks`, each of the `data_shards` (the fixed parts of a batch) acts as one
     `torch.distributed` rank. `classes` is the number of classes, and is given only if the data
-    comes from Convoy's own readers. `raw_samples` are the sizes of the training and the test split,
-    with `python.decode`.
+    comes from Convoy's own readers. With `python.decode`, `raw_samples` are the sizes of the
+    training sources and of the test split.
     """
     spec = json.loads(spec_json)
     if raw_samples:

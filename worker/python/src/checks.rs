@@ -61,12 +61,24 @@ impl ScriptEngine {
 
     pub(crate) fn probe_latest(&self, steps: StepIndex) -> Result<Snapshot, EngineError> {
         let request = self.latest_request(steps);
-        self.probe(request.step, request.shard)
+        let source = self.latest_source(steps)?;
+        self.checks.probe(source, request.step.0, request.shard.0)
+    }
+
+    /// The batch of [`Self::latest_request`], unless the first batch takes its place.
+    fn latest_source(&self, steps: StepIndex) -> Result<BatchSource, EngineError> {
+        match &self.first_batch {
+            Some(source) => Ok(source.clone()),
+            None => Ok(self.batches.load(self.latest_request(steps))?.source),
+        }
     }
 
     /// Runs the startup checks and derives the canary. They compute the first shard of step 0, then
     /// that of step 1, then that of step 0 again, which must give the same results as before.
     pub(crate) fn check_start(&mut self) -> Result<NumericsClass, EngineError> {
+        if self.spec.has_decode() {
+            self.first_batch = Some(self.load_source(StepIndex(0), ShardIndex(0))?);
+        }
         let load = |step| self.load_source(StepIndex(step), ShardIndex(0));
         let (versions, results) = self.checks.check_start(load(0)?, load(1)?, load(0)?)?;
         let mut max_shards = None;
@@ -293,9 +305,11 @@ impl ScriptEngine {
             return Ok(());
         }
         let request = self.latest_request(steps);
-        let source = self.load_source(request.step, request.shard)?;
+        let source = self.latest_source(steps)?;
         let batch = self.first_validation_batch(request.epoch)?;
-        let validation = batch.as_ref().map(|batch| (&batch.source, batch.samples()));
+        let validation = batch
+            .as_ref()
+            .map(|batch| (&batch.source, batch.kept_samples()));
         self.checks.check_drift(source, request.step.0, validation)
     }
 

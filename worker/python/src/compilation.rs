@@ -5,10 +5,11 @@
 //! problems. A compilation during training would stall all workers. And a replacement worker would
 //! still use the fixed-size graph while the others use the dynamic one.
 
-use convoy_common::ids::{Generation, Phase, Position, ShardIndex, StepIndex};
+use convoy_common::ids::{EpochIndex, Generation, Phase, Position, ShardIndex, StepIndex};
 use convoy_data::{BatchRequest, Split};
 use convoy_engine::EngineError;
 
+use crate::batches::Batch;
 use crate::engine::ScriptEngine;
 use crate::interface::calls;
 
@@ -25,6 +26,9 @@ impl ScriptEngine {
             let source = self.batches.load(request)?.source;
             // The probe (as step 0, shard 0) runs only to trigger the compilation.
             self.checks.probe(source, 0, 0)?;
+        }
+        if self.spec.has_decode() {
+            self.compile_for_dropped_samples()?;
         }
         if self.spec.has_short_last_batch() {
             let last_step = StepIndex(self.plan.samples.pass.steps() - 1);
@@ -43,6 +47,27 @@ impl ScriptEngine {
         }
         // Don't report attributes that these extra calls changed as changes made by training.
         self.checks.reset_baseline()
+    }
+
+    /// Batches shrink if `decode` drops samples, even where the plan has only one size.
+    fn compile_for_dropped_samples(&self) -> Result<(), EngineError> {
+        // Any size other than the first batch's will do, except 1.
+        let resized = |batch: &Batch| {
+            let size = if batch.indexes.len() == 2 { 3 } else { 2 };
+            Ok::<_, EngineError>((self.replica.resize(&batch.source, size)?, size as u64))
+        };
+        if !self.spec.has_equal_shards() {
+            let first = self.plan.request(StepIndex(0), ShardIndex(0));
+            let (source, _) = resized(&self.batches.load(first)?)?;
+            self.checks.probe(source, 0, 0)?;
+        }
+        let has_raw_test = self.spec.raw_data().is_some_and(|raw| !raw.test.is_empty());
+        if has_raw_test && let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
+            let (source, size) = resized(&batch)?;
+            self.replica.begin_evaluation(0)?;
+            self.replica.evaluate(&source, 0, 0, size)?;
+        }
+        Ok(())
     }
 
     /// Finds a batch in the first epoch's `phase` whose size is not `known`. Batches of one sample

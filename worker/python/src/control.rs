@@ -31,10 +31,10 @@ impl ScriptEngine {
 
     /// Like [`Self::reduce_counts`], and also averages what the script logged for each of
     /// `batches`.
-    pub(crate) fn reduce_step(
+    pub(crate) fn reduce_step<'a>(
         &mut self,
         counts: Counts,
-        batches: &[Batch],
+        batches: impl Iterator<Item = &'a Batch>,
         logged: Vec<NamedValues>,
         link: &Link,
     ) -> Result<Counts, EngineError> {
@@ -44,12 +44,15 @@ impl ScriptEngine {
         };
         let shard_values = |(batch, values): (&Batch, NamedValues)| ShardValues {
             shard: batch.request.shard,
-            samples: batch.samples(),
+            samples: batch.kept_samples(),
             values,
         };
-        let shards = Vec::from_iter(batches.iter().zip(logged).map(shard_values));
+        let shards = Vec::from_iter(batches.zip(logged).map(shard_values));
         let sum = |words| all_reduce(words, &self.control, index, link);
-        let (totals, means) = names.reduce(counts, &shards, &sum)?;
+        let (mut totals, means) = names.reduce(counts, &shards, &sum)?;
+        if self.spec.has_decode() {
+            totals.average_loss_over_kept_samples();
+        }
         self.latest.logged_values = means;
         if let Some(name) = names.first_dropped(&shards)
             && !std::mem::replace(&mut self.has_dropped_values, true)

@@ -200,7 +200,7 @@ impl ScriptEngine {
             activity::during(batch.describe(), || self.evaluate_batch(&batch))
                 .map_err(|error| failure::in_evaluation(error, tag.step, &batch))?;
             counts.samples += batch.samples();
-            counts.skipped_samples += batch.skipped;
+            counts.skipped_samples += batch.skipped + batch.dropped;
         }
         // Run the script's `report()` before the reduction, so that the evaluation is repeated if
         // the report is interrupted.
@@ -212,6 +212,9 @@ impl ScriptEngine {
         let (samples, results) = match totals.samples {
             0 if self.validates_in_steps => self.step_results()?,
             0 => (0, NamedValues::new()),
+            samples if self.spec.has_decode() && totals.skipped_samples == samples => {
+                return Err(no_validation_sample(samples));
+            }
             samples => (samples, self.merge_results(group)?),
         };
         if !self.saves_metrics() {
@@ -278,21 +281,31 @@ impl ScriptEngine {
         activity::during("running report()", report)
     }
 
-    /// Loads the first validation batch, with the datasets set to `epoch`. Returns `None` if there
-    /// is no validation data.
+    /// Loads the first validation batch that has samples, with the datasets set to `epoch`. Returns
+    /// `None` if there is no validation data.
     pub(crate) fn first_validation_batch(
         &self,
         epoch: EpochIndex,
     ) -> Result<Option<Batch>, EngineError> {
-        let first = self.validation_requests().next();
-        let load = |request| self.batches.load(BatchRequest { epoch, ..request });
-        first.map(load).transpose()
+        for request in self.validation_requests() {
+            let batch = self.batches.load(BatchRequest { epoch, ..request })?;
+            if batch.kept_samples() > 0 {
+                return Ok(Some(batch));
+            }
+        }
+        match self.plan.evaluation.samples {
+            0 => Ok(None),
+            samples => Err(no_validation_sample(samples)),
+        }
     }
 
     pub(crate) fn evaluate_batch(&self, batch: &Batch) -> Result<(), EngineError> {
+        if batch.kept_samples() == 0 {
+            return Ok(());
+        }
         let (shard, first_sample) = (batch.request.shard.0, batch.request.positions.start);
         self.replica
-            .evaluate(&batch.source, shard, first_sample, batch.samples())
+            .evaluate(&batch.source, shard, first_sample, batch.kept_samples())
     }
 
     /// Gathers every worker's partial results, which travel as i64 tensors, and merges them.
@@ -310,6 +323,14 @@ impl ScriptEngine {
         }
         self.replica.merge_evaluations(exports)
     }
+}
+
+fn no_validation_sample(samples: u64) -> EngineError {
+    let headline = format!("decode() kept none of the {samples} validation samples");
+    let error = Diagnostic::error(Code::INVALID_DATA, headline)
+        .hint("return the decoded sample, since None drops it")
+        .hint("if they can't be decoded, remove data.on_broken to see why");
+    EngineError::Script(error)
 }
 
 fn value_of(results: &NamedValues, wanted: &str) -> Option<f64> {

@@ -1,18 +1,19 @@
 //! Builds a `ScriptEngine`: imports the job's script, and sets up its data, model and optimizer.
 //!
 //! The data comes from the script's own datasets, or from Convoy's readers if the spec has a
-//! `[data]` section. A script *with ranks* uses `torch.distributed` and updates the model itself.
+//! `[data]` section. With `python.decode`, those supply raw samples, which the script decodes. A
+//! script *with ranks* uses `torch.distributed` and updates the model itself.
 
-use std::collections::VecDeque;
 use std::sync::{Arc, mpsc};
 
 use convoy_checkpoint::SCRIPT_KEY;
 use convoy_collective::HostBuffer;
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_common::ids::{EpochIndex, ShardIndex};
+use convoy_common::ids::{ShardIndex, StepIndex};
 use convoy_common::spec::{JobSpec, Precision};
 use convoy_common::stacks::ProcessStack;
-use convoy_data::{Files, Fingerprint};
+use convoy_data::raw::RawData;
+use convoy_data::{Files, Fingerprint, Split};
 use convoy_engine::{
     Engine, EngineError, EngineLoader, GroupVersion, JobDescription, JobPlan, ProbesAhead, Readers,
     data_threads,
@@ -22,12 +23,14 @@ use convoy_step::logged_values::LoggedNames;
 use convoy_step::loss_scale::LossScale;
 use convoy_step::reduce::noop_reducer;
 
-use crate::batches::{Batches, ScriptBatches, requests};
+use crate::batches::Batches;
 use crate::engine::{LatestStep, ScriptEngine};
 use crate::exchange::Slots;
 use crate::gradient_buckets::GradientBuckets;
 use crate::interface::calls::{self, Replica};
+use crate::raw_source::RawSource;
 use crate::reader_batches::ReaderBatches;
+use crate::script_batches::ScriptBatches;
 use crate::shard_sizes;
 use crate::spares::PendingChecks;
 use crate::stacks;
@@ -110,10 +113,10 @@ impl ScriptEngine {
     ) -> Result<Self, EngineError> {
         stacks::install(&spec)?;
         calls::require_torch(on_gpu)?;
-        // Convoy's readers use threads, so they need no loader processes.
-        let (opened, processes) = match spec.data {
-            Some(_) => (open_with_readers(&spec, files, on_gpu)?, 0),
-            None => (open_with_datasets(&spec, on_gpu, processes)?, processes),
+        // Convoy's readers of images use threads, so they need no loader processes.
+        let (opened, processes) = match spec.data.is_some() && !spec.has_decode() {
+            true => (open_with_readers(&spec, files, on_gpu)?, 0),
+            false => (open_with_loaders(&spec, files, on_gpu, processes)?, processes),
         };
         let replica = opened.replica;
         let plan = opened.plan;
@@ -150,6 +153,7 @@ impl ScriptEngine {
             replica,
             dataset: opened.dataset,
             batches: opened.batches,
+            first_batch: None,
             trained_values: sizes.iter().sum(),
             metric_names: Vec::new(),
             buckets,
@@ -179,53 +183,74 @@ impl ScriptEngine {
 }
 
 /// Imports the script, and returns its Python replica. `classes` is the number of label classes,
-/// which is known only if Convoy's readers supply the data.
+/// which is known only if Convoy's readers supply images.
 fn import_script(
     spec: &JobSpec,
     on_gpu: bool,
     classes: Option<u32>,
+    raw: Option<&RawData>,
 ) -> Result<Arc<Replica>, EngineError> {
     let json = spec.to_json().map_err(EngineError::fatal)?;
-    calls::import_script(json, spec.has_ranks(), on_gpu, classes, spec.data_shards()).map(Arc::new)
+    // The check of a script reads only some shards, but derives keys of the spec from these sizes.
+    let raw_samples = raw.map(|raw| {
+        let sources = Vec::from_iter(raw.sources().map(|(_, samples)| samples));
+        (sources, raw.estimated_samples(Split::Test))
+    });
+    let (has_ranks, shards) = (spec.has_ranks(), spec.data_shards());
+    calls::import_script(json, has_ranks, on_gpu, classes, shards, raw_samples).map(Arc::new)
 }
 
-fn open_with_datasets(
-    spec: &JobSpec,
+/// For a script that makes its batches itself: from its datasets, or from raw samples.
+fn open_with_loaders(
+    spec: &Arc<JobSpec>,
+    files: &Files,
     on_gpu: bool,
     processes: usize,
 ) -> Result<OpenedScript, EngineError> {
-    let replica = import_script(spec, on_gpu, None)?;
+    let open = |raw| activity::during(OPENING_DATA, || files.open_raw(raw));
+    let raw = spec.raw_data().map(open).transpose();
+    let raw = raw.map_err(EngineError::fatal)?;
+    let raw_dataset = raw.as_ref().map(RawData::fingerprint);
+    let replica = import_script(spec, on_gpu, None, raw.as_ref())?;
     let [train_samples, test_samples] = replica.sample_counts()?;
     // A script's datasets have no file index to hash. Instead, the startup check hashes the content
     // of a batch.
-    let mut dataset = Fingerprint {
+    let mut dataset = raw_dataset.unwrap_or(Fingerprint {
         train_samples,
         test_samples,
         index_hash: [0; 32],
-    };
-    let plan = JobPlan::new(spec, &dataset, 0).map_err(|error| {
+    });
+    // A script that decodes may have its own validation dataset instead of `data.test`.
+    dataset.test_samples = dataset.test_samples.max(test_samples);
+    let validation_samples = raw.as_ref().map_or(0, RawData::validation_samples);
+    let mut plan = JobPlan::new(spec, &dataset, validation_samples).map_err(|error| {
         EngineError::Script(convoy_engine::diagnose(&error, Code::WORKER_FAILED))
     })?;
+    if let Some((data, fork)) = raw.as_ref().zip(spec.fork.as_ref())
+        && !plan.samples.counts_draws_at(StepIndex(fork.step))
+    {
+        let sum = data.hash_sum_before(plan.samples, spec.training.seed, StepIndex(fork.step));
+        plan.streamed_fork_sum = Some(sum.map_err(EngineError::fatal)?);
+    }
     // The plan has no batches for a validation that runs inside a step.
-    dataset.test_samples = test_samples.max(replica.step_validation_samples()?);
-    let batches = Box::new(ScriptBatches {
-        replica: Arc::clone(&replica),
+    dataset.test_samples = dataset.test_samples.max(replica.step_validation_samples()?);
+    let source = |data| {
+        let (replica, spec) = (Arc::clone(&replica), Arc::clone(spec));
+        RawSource::new(replica, spec, plan, data, processes)
+    };
+    let batches = ScriptBatches::new(
+        Arc::clone(&replica),
+        spec,
         plan,
-        seed: spec.training.seed,
-        shuffled_samples: (!spec.has_sampler()).then_some(train_samples),
+        dataset.train_samples,
         processes,
-        requests: requests(std::iter::empty()),
-        open_epoch: EpochIndex(0),
-        ahead: VecDeque::new(),
-        earlier: Vec::new(),
-        shards: 0,
-        probes: ProbesAhead::new(plan, spec.recompute_every_steps()),
-    });
+        raw.map(source),
+    );
     Ok(OpenedScript {
         replica,
         dataset,
         plan,
-        batches,
+        batches: Box::new(batches),
     })
 }
 
@@ -238,7 +263,7 @@ fn open_with_readers(
     let open = || Readers::open(spec, files, task.as_ref(), on_gpu);
     let readers = activity::during(OPENING_DATA, open)?;
     let plan = readers.plan(spec)?;
-    let replica = import_script(spec, on_gpu, Some(readers.splits.train.classes()))?;
+    let replica = import_script(spec, on_gpu, Some(readers.splits.train.classes()), None)?;
     let probes = ProbesAhead::new(plan, spec.recompute_every_steps());
     Ok(OpenedScript {
         replica: Arc::clone(&replica),

@@ -138,7 +138,7 @@ impl ScriptEngine {
             batch.add_to(&mut counts, *loss);
             counts.not_finite += u64::from(!step.are_weights_finite);
         }
-        let counts = self.reduce_step(counts, batches, step.logged.clone(), link)?;
+        let counts = self.reduce_step(counts, batches.iter(), step.logged.clone(), link)?;
         // The script handles its own gradients, so they always count as valid here. Only the counts
         // decide between keeping and skipping the step.
         let mut runs = StepRuns::new(request.tag.step, self.state.loss_scale);

@@ -7,14 +7,12 @@ use std::time::Duration;
 
 use bytemuck::Pod;
 use convoy_common::ids::{Position, ShardIndex, StepIndex};
-use convoy_data::{BatchRequest, DataError, Pipeline, Split};
+use convoy_data::{BatchRequest, Pipeline, Split};
 use convoy_engine::{EngineError, JobPlan, ProbesAhead, Readers};
 use convoy_replay::inspection::{InspectedSample, SampleDescription};
-use convoy_step::activity;
-use convoy_step::reduce::ReduceError;
 use pyo3::prelude::*;
 
-use crate::batches::{Batch, Batches, ended_early};
+use crate::batches::{Batch, Batches, ended_early, is_next_ready, wait_for_batch};
 use crate::interface::calls::{self, Replica};
 use crate::tensor::TensorMemory;
 
@@ -75,14 +73,6 @@ impl ReaderBatches {
         self.wrap(batch)
     }
 
-    fn is_next_ready(&self) -> bool {
-        let mut is_ready = false;
-        if let Some(pipeline) = &self.pipeline {
-            pipeline.peek(|_| is_ready = true);
-        }
-        is_ready
-    }
-
     /// Wraps a batch in a Python function that returns it as tensors.
     fn wrap(&self, batch: Arc<convoy_data::Batch>) -> Result<Batch, EngineError> {
         let image = self.readers.splits.train.shape();
@@ -100,6 +90,7 @@ impl ReaderBatches {
             indexes: batch.samples.clone(),
             hash_sum: batch.sample_hash_sum,
             skipped: batch.skipped,
+            dropped: 0,
             source: calls::reader_batch(values, batch.len(), image_shape, fields)?,
         })
     }
@@ -125,7 +116,7 @@ impl Batches for ReaderBatches {
     }
 
     fn read_ahead(&mut self, count: usize) -> Result<(), EngineError> {
-        while self.ahead.len() < count && self.is_next_ready() {
+        while self.ahead.len() < count && self.pipeline.as_ref().is_some_and(is_next_ready) {
             let next = self.take_next()?;
             self.replica.start_reading(&next.source)?;
             self.ahead.push_back(next);
@@ -196,12 +187,4 @@ impl ReaderBatch {
 fn copy<T: Pod + Send + Sync>(py: Python<'_>, values: &[T], mut tensor: TensorMemory) {
     let destination = tensor.values_mut();
     py.detach(|| destination.copy_from_slice(values));
-}
-
-fn wait_for_batch(pipeline: &Pipeline) -> Result<convoy_data::Batch, EngineError> {
-    let next = activity::during("waiting for a batch", || pipeline.next());
-    match next.ok_or_else(ended_early)? {
-        Err(DataError::Interrupted(reason)) => Err(ReduceError(reason).into()),
-        batch => batch.map_err(EngineError::fatal),
-    }
 }

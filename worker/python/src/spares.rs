@@ -83,7 +83,10 @@ impl ScriptEngine {
             // samples hangs a loader, the hang must show in the step and not in this check. The
             // probe itself runs later, in `compare_new_owners`.
             self.pending.has_new_owners = true;
-            return self.batches.start_probe(self.latest_request(step));
+            return match self.first_batch {
+                Some(_) => Ok(()),
+                None => self.batches.start_probe(self.latest_request(step)),
+            };
         }
         // A promoted spare needs a probe only if the members' script attributes outside the state
         // differ.

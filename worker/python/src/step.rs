@@ -56,7 +56,7 @@ impl ScriptEngine {
         self.apply(request, &outcome)?;
         if request.records_samples {
             let results = self.replica.read_sample_results()?;
-            let outputs = results.into_iter().zip(&step.batches);
+            let outputs = results.into_iter().zip(with_weight(&step.batches));
             self.latest.outputs = outputs
                 .map(|(own, batch)| own.into_outputs(batch))
                 .collect();
@@ -95,7 +95,9 @@ impl ScriptEngine {
 
         let link = Link::new(Arc::clone(&self.reducer), step.request.tag);
         let counts = match self.compute_shards(step, &link) {
-            Ok((counts, logged)) => self.reduce_step(counts, &step.batches, logged, &link)?,
+            Ok((counts, logged)) => {
+                self.reduce_step(counts, with_weight(&step.batches), logged, &link)?
+            }
             // After a group failure the worker continues, so it must wait to get its buffers back.
             // After any other error it exits without waiting.
             Err(error) if error.is_group_failure() => {
@@ -224,7 +226,11 @@ impl ScriptEngine {
                 .forward(inputs, number.0, batch.request.shard.0, batch.indexes.len())?;
         step.stopwatch.lap(|times| &mut times.forward);
         self.reducer.check()?;
-        let share = batch.samples() as f64 / self.plan.batch_samples(number) as f64;
+        // A shard keeps its share if `decode` drops some of its samples, as a rank of DDP would.
+        let share = match batch.kept_samples() {
+            0 => 0.0,
+            _ => batch.samples() as f64 / self.plan.batch_samples(number) as f64,
+        };
         let (loss_scale, is_last) = (step.runs.scale().factor(), index + 1 == step.request.shards);
         let link = link.clone();
         if self.pending.compares_step && batch.request.shard == COMPARED_SHARD {
@@ -264,4 +270,9 @@ impl ScriptEngine {
         self.latest.skipped_samples = outcome.counts.skipped_samples;
         Ok(())
     }
+}
+
+/// Leaves out the shards that have only a substitute, for which Python reports no values.
+fn with_weight(batches: &[Batch]) -> impl Iterator<Item = &Batch> {
+    batches.iter().filter(|batch| batch.kept_samples() > 0)
 }

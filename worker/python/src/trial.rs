@@ -144,7 +144,8 @@ fn try_script(arguments: &TrialArguments, round: &Round) -> anyhow::Result<Scrip
         return Ok(ScriptReport::default());
     }
     let files = activity::during(OPENING_DATA, || Files::default().for_checking(&spec))?;
-    if spec.data.is_none() && round.earlier_results.is_none() && !round.startup_only {
+    let has_loaders = spec.data.is_none() || spec.has_decode();
+    if has_loaders && round.earlier_results.is_none() && !round.startup_only {
         calls::request_trial_loaders()?;
     }
     // The steps use no loader processes, so that changes to the dataset's attributes are visible.

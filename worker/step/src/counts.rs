@@ -81,6 +81,14 @@ impl Counts {
         }
     }
 
+    /// For totals whose loss lacks the skipped samples. Scales it up, so that its mean is that of
+    /// the other samples.
+    pub fn average_loss_over_kept_samples(&mut self) {
+        let kept = self.samples.saturating_sub(self.skipped_samples).max(1);
+        let scaled = i128::from(self.loss_fixed) * i128::from(self.samples) / i128::from(kept);
+        self.loss_fixed = scaled.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
+    }
+
     pub fn mean_loss(&self) -> f64 {
         if self.not_finite > 0 {
             f64::NAN

@@ -46,7 +46,7 @@ pub(super) struct RunSetup {
     /// The absolute folder against which relative paths are resolved.
     pub(super) spec_dir: PathBuf,
     /// The result of checking the data on this machine. `None` if that check was skipped: a script
-    /// loads its own data, [`nodes_check_data`] is true, or the spec is from a bucket.
+    /// loads or decodes its own data, [`nodes_check_data`] is true, or the spec is from a bucket.
     pub(super) workload: Option<Workload>,
     /// The Python that runs the job's script, unless the job brings its packages.
     pub(super) python: Option<PathBuf>,
@@ -127,7 +127,7 @@ pub(super) fn inspect(
     // If the data is not opened here, only the ranking metric can be checked.
     if spec_file.stored.is_some() || nodes_check_data(options, &spec, newest_in_bucket) {
         starting_weights::check_built_in_metric(&spec, &spec.model)?;
-    } else if spec.data.is_some() {
+    } else if spec.data.is_some() && !spec.has_decode() {
         // The data gets the stricter checks of a new job, unless the run may be a resumed one.
         let checked = workload.insert(spec_file::check_data(&spec, !options.may_resume())?);
         weights_summary = starting_weights::check(&spec, checked)?;

@@ -9,8 +9,16 @@ use convoy_cli::formatting::printable;
 use convoy_cli::settings::Setting;
 use convoy_common::diagnostic::Diagnostic;
 
+use super::data_keys::to_toml;
+
 pub(super) const MAIN: &str = "python.main";
 pub(super) const FORM: &str = "python.form";
+pub(super) const DECODE: &str = "python.decode";
+pub(super) const TRAIN: &str = "data.train";
+pub(super) const TEST: &str = "data.test";
+pub(super) const VALIDATION: &str = "data.validation";
+pub(super) const ON_BROKEN: &str = "data.on_broken";
+const SOURCES: &str = "data.sources";
 pub(super) const CLIP_NORM: &str = "python.clip_norm";
 pub(super) const LOAD_BEST: &str = "python.load_best";
 pub(super) const KEEP_BEST: &str = "checkpoints.keep_best";
@@ -26,7 +34,7 @@ const FROM_TRAINER: Option<&str> = Some("from the script's Trainer");
 
 /// Each key that a script can choose, with the comment for its line in the spec. Keys without a
 /// comment are already part of the spec template, so `lines` skips them.
-const KEYS: [(&str, Option<&str>); 21] = [
+const KEYS: [(&str, Option<&str>); 27] = [
     (
         MAIN,
         Some("the script runs as __main__ until its Trainer starts training"),
@@ -47,6 +55,12 @@ const KEYS: [(&str, Option<&str>); 21] = [
         "python.report",
         Some("the script's report() runs at each evaluation"),
     ),
+    (DECODE, Some("the script decodes the samples of [data]")),
+    (TRAIN, Some("tar shards or Parquet files")),
+    (SOURCES, Some("mixed by weight")),
+    (TEST, Some("evaluated after each epoch")),
+    (VALIDATION, Some("picks the best epoch")),
+    (ON_BROKEN, Some("leaves out what can't be decoded")),
     (CLIP_NORM, FROM_TRAINER),
     (LOAD_BEST, FROM_TRAINER),
     (EPOCHS, FROM_TRAINER),
@@ -89,7 +103,17 @@ impl ChosenKeys {
         let mut modes = [MAIN, FORM].into_iter();
         if let Some(mode) = modes.find(|key| needed.contains_key(*key)) {
             needed.retain(|key, _| key == mode);
-            self.0.retain(|key, _| key == MAIN);
+            self.0.retain(|key, _| key == MAIN || is_data_key(key));
+            // A Trainer's own loop validates with the script's loader.
+            if self.has(MAIN) {
+                self.0.remove(TEST);
+            }
+        }
+        // Scripts write their values as JSON, whose objects are not valid TOML.
+        if let Some(sources) = needed.get_mut(SOURCES)
+            && let Ok(list) = serde_json::from_str(sources)
+        {
+            *sources = to_toml(&list);
         }
         self.0.extend(needed);
     }
@@ -131,4 +155,9 @@ impl ChosenKeys {
         };
         KEYS.iter().filter_map(line).collect()
     }
+}
+
+/// The data stays the same however the script is run.
+fn is_data_key(key: &str) -> bool {
+    key == DECODE || key.starts_with("data.")
 }

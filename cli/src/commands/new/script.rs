@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::{bail, ensure};
 use convoy_cli::failure::{diagnose, emit};
 use convoy_cli::settings::edited_text;
+use convoy_cli::spec_file::Workload;
 use convoy_common::best::RankingMetric;
 use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::limits::MAX_DATA_SHARDS;
@@ -20,7 +21,7 @@ use super::chosen_keys::{BEST_BY, MAIN};
 use super::script_template::{Template, ranking_lines};
 use super::{
     DEFAULT_WORKERS, exists_error, job_name_and_spec_path, next_steps, path_in_spec, project,
-    quote_path, write_new,
+    quote_path, raw_data, write_new,
 };
 use crate::arguments::NewArguments;
 use crate::commands::spec::describe_length;
@@ -35,11 +36,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     check_paths(script, &out)?;
     let (mut workers, data_shards) = workers_and_shards(arguments);
     let mut template = Template::new(name, arguments, &out, data_shards)?;
-    let mut estimate = None; // The data's estimated sizes, if only a sample of it was read.
-    if let Some(data) = &arguments.data {
-        let workload = template.add_data(&path_in_spec(data, &out)?, arguments, &out)?;
-        estimate = workload.is_sampled.then_some(workload);
-    }
+    let estimate = add_data(&mut template, arguments, &out)?;
     let draft = first_draft(&mut template, arguments, &out)?;
     draft.check_workers(workers.count)?;
     let mut check = ScriptCheck::start(&draft, arguments.python.as_deref(), arguments.gpus)?;
@@ -50,9 +47,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     // The check lowers the number of data shards if the batches of the script's Trainer are too
     // small to split further. Additional workers would have no shard.
     workers.count = workers.count.min(template.data_shards());
-    if let Some(estimate) = &estimate {
-        report.train_samples = estimate.train_samples;
-    }
+    let splits = describe_data(&draft, estimate, &mut report)?;
     let text = final_text(template, &draft, &mut report, arguments)?;
     let spec = JobSpec::parse(&text, &out.display().to_string())?;
     let plan = SamplePlan::from_spec(&spec, report.train_samples)?;
@@ -69,10 +64,8 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let batch = spec.training.global_batch;
     write_new(&out, &text)?;
     print_line(format_args!(
-        "wrote {}: {} samples; {} with a global batch of {batch}",
+        "wrote {}: {splits} samples; {} with a global batch of {batch}",
         out.display(),
-        estimate.map_or(script_check::describe_splits(&spec, &report), |data| data
-            .describe_splits()),
         describe_length(&spec, &plan),
     ));
     print_line(next_steps(&out, &spec, Some(workers), arguments));
@@ -90,6 +83,52 @@ fn check_paths(script: &Path, out: &Path) -> anyhow::Result<()> {
     ensure!(!out.exists(), exists_error(out));
     convoy_cli::result_file::check("--out", out)?;
     Ok(())
+}
+
+/// Adds the data of `--data` to `template`. Returns the estimated sizes of its images, if only a
+/// sample of them was read.
+fn add_data(
+    template: &mut Template,
+    arguments: &NewArguments,
+    out: &Path,
+) -> anyhow::Result<Option<Workload>> {
+    let Some(data) = &arguments.data else {
+        return Ok(None);
+    };
+    let data_in_spec = path_in_spec(data, out)?;
+    if raw_data::is_decoded_by_script(arguments) {
+        let keys = raw_data::keys(data, &data_in_spec, arguments)?;
+        template.chosen.add(keys);
+        return Ok(None);
+    }
+    let has_decode = raw_data::first_argument_of_decode(&arguments.folder).is_some();
+    let hint = "to give the raw samples to the script's decode(), pass --set python.decode=true";
+    match template.add_data(&data_in_spec, arguments, out) {
+        Ok(workload) => Ok(workload.is_sampled.then_some(workload)),
+        Err(error) if has_decode => Err(diagnose(&error).hint(hint).into()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Describes the splits. If the check has read only a part of the data, also gives `report` the
+/// estimated number of training samples.
+fn describe_data(
+    draft: &JobSpec,
+    estimate: Option<Workload>,
+    report: &mut ScriptReport,
+) -> anyhow::Result<String> {
+    if draft.has_decode() {
+        let data = convoy_cli::raw_data::check(draft)?;
+        report.train_samples = data.train_samples;
+        let splits = data.describe_splits(report);
+        report.warnings.extend(data.warnings);
+        return Ok(splits);
+    }
+    let Some(estimate) = estimate else {
+        return Ok(script_check::describe_splits(draft, report));
+    };
+    report.train_samples = estimate.train_samples;
+    Ok(estimate.describe_splits())
 }
 
 /// Each worker gets one data shard, unless `--set` chooses their number. An invalid number is

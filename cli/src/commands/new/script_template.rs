@@ -33,7 +33,7 @@ pub(super) struct Template {
     pub(super) project: Option<String>,
     /// The script's command line.
     arguments: Vec<String>,
-    /// `[model]` and `[data]`; empty if the script loads its own data.
+    /// `[model]` and `[data]` for Convoy's image readers, or else empty.
     data_tables: String,
     /// A proposed `[packages]`, as comments; may be empty.
     pub(super) packages_table: String,
@@ -127,12 +127,16 @@ impl Template {
         let Self {
             name,
             script,
-            data_tables,
             packages_table,
             ranking,
             ..
         } = self;
         let data_shards = self.data_shards();
+        let raw_keys = self.chosen.lines("data");
+        let data_tables = match self.chosen.has(chosen_keys::DECODE) || !raw_keys.is_empty() {
+            true => format!("\n[data]\nformat = \"raw\"\n{raw_keys}"),
+            false => self.data_tables.clone(),
+        };
         let parameters = commented_parameters(&report.parameters);
         let chosen_batch = self.chosen.get(chosen_keys::BATCH);
         let batch = chosen_batch

@@ -75,7 +75,8 @@ impl ClusterQueue {
         check_range(&spec, self.workers)?;
         let mut resolved = spec.clone();
         resolved.resolve_paths(folder);
-        let workload = has_local_data(&spec, folder, true)
+        let has_images = has_local_data(&spec, folder, true) && !spec.has_decode();
+        let workload = has_images
             .then(|| check_data(&resolved, true))
             .transpose()?;
         // Name the trial before uploading, which changes the spec depending on the current nodes.

@@ -32,7 +32,7 @@ pub(super) fn prepare(
     let mut resolved = spec.clone();
     resolved.resolve_paths(folder);
     resolved.check_workers(workers)?;
-    if spec.data.is_none() || spec.streaming().is_some() {
+    if spec.data.is_none() || spec.has_decode() || spec.streaming().is_some() {
         return Trial::new(settings, spec, folder, None);
     }
     let workload = spec_file::check_data(&resolved, true)?;

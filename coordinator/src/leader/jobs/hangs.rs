@@ -152,7 +152,7 @@ fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> Diagnostic {
 /// data loaders report their samples themselves.
 fn reader_samples(job: &Job, hang: &Hang) -> Option<String> {
     let spec = JobSpec::from_json(job.spec.json()).ok()?;
-    if spec.data.is_none() || hang.position.phase != Phase::Train {
+    if spec.data.is_none() || spec.has_decode() || hang.position.phase != Phase::Train {
         return None;
     }
     let first = hang.workers.first()?;

@@ -82,7 +82,9 @@ impl Area {
                  tutorial"
             }
             Self::Networks => "built_in_tasks exports gallery weights",
-            Self::Data => "downloads images inputs login_node skipped_samples streaming",
+            Self::Data => {
+                "downloads images inputs login_node python::decoding skipped_samples streaming"
+            }
             Self::Recovery => "elastic schedules spares two_nodes unfit_nodes",
             Self::Faults => "faults scenarios",
             Self::Coordinators => {

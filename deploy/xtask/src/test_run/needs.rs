@@ -8,7 +8,11 @@ use anyhow::Result;
 use crate::python::{self, Packages};
 use crate::steps::Steps;
 use crate::workspace::Workspace;
-use crate::{browser, node, scripts, setup, system_packages};
+use crate::{browser, conda, node, scripts, setup, system_packages};
+
+const S3_SERVER_FOLDER: &str = "seaweedfs";
+const S3_SERVER_PACKAGE: &str = "seaweedfs=4.18";
+const S3_SERVER_PROGRAM: &str = "bin/weed";
 
 /// Something that is installed only if a chosen test needs it.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -24,6 +28,8 @@ pub(super) enum Need {
     Browser,
     /// ruff, mypy, ESLint and tsc.
     Linters,
+    /// SeaweedFS.
+    S3Server,
     Python(&'static Packages),
 }
 
@@ -74,6 +80,10 @@ impl Need {
             ),
             Self::Browser => browser::ensure(workspace, steps),
             Self::Linters => scripts::ensure_linters(workspace, steps),
+            Self::S3Server => steps.run("seaweedfs", "an S3 server, from conda-forge", || {
+                let folder = workspace.tools().join(S3_SERVER_FOLDER);
+                conda::install(&folder, &[S3_SERVER_PACKAGE], &[S3_SERVER_PROGRAM])
+            }),
             Self::Python(packages) => packages.ensure(workspace, steps).map(drop),
         }
     }
@@ -83,6 +93,10 @@ impl Need {
     pub(super) fn configure(self, workspace: &Workspace, command: &mut Command) {
         if matches!(self, Self::Browser | Self::Linters) {
             command.env("CONVOY_NODE", node::path(workspace));
+        }
+        if self == Self::S3Server {
+            let folder = workspace.tools().join(S3_SERVER_FOLDER);
+            command.env("CONVOY_WEED", folder.join(S3_SERVER_PROGRAM));
         }
         if self == Self::Python(&python::UV) {
             command.env("CONVOY_UV", python::uv_program(workspace));

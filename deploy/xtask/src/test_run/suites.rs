@@ -76,8 +76,9 @@ const PROCESS_NEEDS: [Need; 7] = [
     Need::Python(&python::SCHEMATHESIS),
 ];
 
-const SLOW_PROCESS_NEEDS: [Need; 6] = [
+const SLOW_PROCESS_NEEDS: [Need; 7] = [
     Need::Dataset,
+    Need::S3Server,
     Need::Browser,
     Need::Python(&python::TRACKERS),
     Need::Python(&python::NOTEBOOK),

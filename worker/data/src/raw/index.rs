@@ -206,13 +206,14 @@ fn join_runs(runs: Vec<Run>, min_bytes: u64) -> Vec<Run> {
     let mut joined = Vec::<Run>::new();
     let mut last_start = 0;
     for run in runs {
+        let start = joined.last().map_or(0, |last| last.end);
         match joined.last_mut() {
             Some(last) if last.end - last_start < min_bytes => {
                 last.end = run.end;
                 last.samples += run.samples;
             }
-            last => {
-                last_start = last.map_or(0, |last| last.end);
+            Some(_) | None => {
+                last_start = start;
                 joined.push(run);
             }
         }

@@ -80,8 +80,10 @@ class Script(Hooks):
         # With `python.decode`, [data] has raw samples instead, and `has_data` is False.
         self.has_decode: bool = python.get("decode", False)
         self.data: dict[str, Any] = spec.get("data") or {}
-        # The numbers of raw training and test samples; see `interface.import_script`.
-        self.stream_samples: tuple[int, int] = self.data.get("samples", (0, 0))
+        # The numbers of raw samples: in each training source, and in the training and the test
+        # split. See `interface.import_script`.
+        self.source_samples, test_samples = self.data.get("samples", ([], 0))
+        self.stream_samples: tuple[int, int] = (sum(self.source_samples), test_samples)
         # The default of each parameter, or None if it has none that the spec could hold.
         self.defaults: dict[str, Any] = {}
         # Remarks for the report of `convoy new` and `convoy validate`. Workers log only warnings.

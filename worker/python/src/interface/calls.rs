@@ -8,6 +8,7 @@ mod macros;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::num::NonZeroU32;
+use std::os::fd::RawFd;
 
 use convoy_engine::EngineError;
 use convoy_step::logged_values::NamedValues;
@@ -15,7 +16,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyDict, PyIterator};
 
 use self::macros::{convert_result, functions, handles, methods, result_type};
-use super::records::{Image, ObservedPass, RunResults, SampleResults, TrainedStep};
+use super::records::{Image, KeptRows, ObservedPass, RunResults, SampleResults, TrainedStep};
 use super::{Object, PythonName, call_function, call_method};
 use crate::checks::Snapshot;
 use crate::exchange::Exchange;
@@ -25,6 +26,11 @@ use crate::tensor::{TensorBuffer, TensorMemory};
 
 /// A dict of tensors by name.
 pub(crate) type Tensors = Py<PyDict>;
+
+/// The fields of `data.raw_file.RawSample`: index, source, pass, name and the pickle's length.
+pub(crate) type RawFields = (u64, usize, u32, String, usize);
+/// The descriptor of a file of raw samples, which Python closes, and what the file holds.
+pub(crate) type RawParts = (RawFd, Vec<RawFields>);
 
 handles! {
     /// A worker's copy of the script, with its model and data.
@@ -40,6 +46,12 @@ handles! {
     Profiler,
     /// The check of `convoy new` and `convoy validate`.
     Trial,
+}
+
+impl Clone for BatchSource {
+    fn clone(&self) -> Self {
+        Self(Python::attach(|py| self.0.clone_ref(py)))
+    }
 }
 
 functions! {
@@ -62,6 +74,7 @@ functions! {
             on_gpu: bool,
             classes: Option<u32>,
             data_shards: u32,
+            raw_samples: Option<(Vec<u64>, u64)>,
         ) -> Replica;
         fn finish_script(spec_json: String, result_json: String, on_gpu: bool) -> i64;
         fn create_checks(replica: &Replica) -> Checks;
@@ -116,11 +129,20 @@ methods! {
         // Data.
         fn request_batch(is_training: bool, epoch: u32, indexes: &[u64]) -> BatchSource;
         fn request_draws(epoch: u32, position: u64, samples: u64) -> (BatchSource, Vec<u64>);
+        fn request_decoding(
+            is_training: bool,
+            epoch: u32,
+            raw: RawParts,
+            size: Option<u64>,
+        ) -> BatchSource;
+        fn kept_rows(source: &BatchSource) -> Option<KeptRows>;
+        fn resize(source: &BatchSource, size: usize) -> BatchSource;
         fn start_reading(source: &BatchSource);
         fn fetch(source: &BatchSource) -> Object;
         fn nanoseconds_per_batch() -> u64;
         fn sampler_digest(epoch: u32) -> String;
         fn describe_sample(index: u64, with_image: bool) -> (Option<String>, Option<Image>);
+        fn draw_raw_sample(raw: RawParts) -> Option<Image>;
         fn class_names() -> Vec<String>;
 
         // Evaluation.

@@ -49,6 +49,11 @@ records! {
         wants_to_stop: bool,
     }
 
+    struct KeptRows as "data.batch_file.KeptRows" {
+        rows: Vec<usize>,
+        problem: Option<String>,
+    }
+
     struct Image as "data.samples.Image" {
         shape: [usize; 3],
         planes: Vec<f32>,

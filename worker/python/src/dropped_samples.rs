@@ -1,0 +1,134 @@
+//! Accounts for the samples that a script's `decode` drops; see `convoy_worker.data.decoding`.
+//!
+//! A data shard that loses all its samples in a step still needs a batch, so it gets another one as
+//! a *substitute*. Without ranks, that has the weight 0. With ranks it is trained on, because every
+//! rank must take part in the script's own update.
+//!
+//! **Invariant:** a substitute depends only on the job and the data, never on the worker.
+
+use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
+use convoy_common::order::{SampleOrder, hash_u64};
+use convoy_data::{BatchRequest, Split};
+use convoy_engine::EngineError;
+use convoy_step::activity;
+
+use crate::batches::{Batch, wait_for_batch};
+use crate::raw_source::RawSource;
+
+/// A substitute is first sought in this many later steps of the same shard, whose blocks are being
+/// downloaded anyway.
+const NEAR_STEPS: u64 = 8;
+/// The search ends after this many samples. If `decode` keeps 1 in 500, it fails with a chance of 2
+/// in a billion.
+const MAX_TRIED_SAMPLES: u64 = 10_000;
+
+impl RawSource {
+    /// Waits until `batch` is decoded. Its indexes are then those of the samples that the script
+    /// gets, which only an evaluation batch may lack.
+    pub(crate) fn account_for_drops(&self, mut batch: Batch) -> Result<Batch, EngineError> {
+        self.keep_decoded_rows(&mut batch)?;
+        if batch.kept_samples() > 0 || batch.request.split != Split::Train {
+            return Ok(batch);
+        }
+        let substitute = match self.spec.has_ranks() {
+            true => self.trained_substitute(&batch.request)?,
+            false => self.weightless_substitute()?,
+        };
+        batch.indexes = substitute.indexes;
+        batch.source = substitute.source;
+        Ok(batch)
+    }
+
+    /// Returns the description of a sample that could not be decoded, if there was one.
+    fn keep_decoded_rows(&self, batch: &mut Batch) -> Result<Option<String>, EngineError> {
+        let wait = || self.replica.kept_rows(&batch.source);
+        let Some(kept) = activity::during(batch.describe(), wait)? else {
+            return Ok(None);
+        };
+        // The rows ascend, and then repeat from the first.
+        let distinct = kept
+            .rows
+            .chunk_by(|a, b| a < b)
+            .next()
+            .map_or(0, <[_]>::len);
+        batch.dropped = batch.samples() - distinct as u64;
+        batch.indexes = Vec::from_iter(kept.rows.iter().map(|row| batch.indexes[*row]));
+        Ok(kept.problem)
+    }
+
+    fn trained_substitute(&self, empty: &BatchRequest) -> Result<Batch, EngineError> {
+        let headline = "decode() has dropped all samples of a data shard in one step. A rank needs \
+                        a batch, so it trains on the samples of another step instead";
+        let hint = "to make that rarer, raise training.global_batch or lower training.data_shards";
+        let code = Code::CHANGED_TRAINING;
+        self.replica
+            .warn(code.as_str(), headline, vec![hint.to_owned()])?;
+        self.find_substitute(empty)
+    }
+
+    /// The same batch serves all steps and shards.
+    fn weightless_substitute(&self) -> Result<Batch, EngineError> {
+        if let Some(batch) = self.weightless_substitute.get() {
+            return Ok(batch.clone());
+        }
+        let batch = self.find_substitute(&self.plan.request(StepIndex(0), ShardIndex(0)))?;
+        Ok(self.weightless_substitute.get_or_init(|| batch).clone())
+    }
+
+    /// The first of the [`Self::candidates`] of which `decode` keeps a sample.
+    fn find_substitute(&self, empty: &BatchRequest) -> Result<Batch, EngineError> {
+        let mut tried_samples = 0;
+        let mut problem = None;
+        for request in self.candidates(empty) {
+            let raw = wait_for_batch(&self.start_one(request)?)?;
+            let mut batch = self.decode_to_size(raw, self.fixed_size(empty))?;
+            problem = self.keep_decoded_rows(&mut batch)?.or(problem);
+            if batch.kept_samples() > 0 {
+                return Ok(batch);
+            }
+            tried_samples += batch.samples();
+            if tried_samples >= MAX_TRIED_SAMPLES {
+                break;
+            }
+        }
+        Err(nothing_kept(tried_samples, problem))
+    }
+
+    /// The shard's next batches, and then all batches of the current pass in random order.
+    fn candidates(&self, empty: &BatchRequest) -> impl Iterator<Item = BatchRequest> {
+        let (plan, shard) = (self.plan, empty.shard);
+        let total_steps = plan.timeline.total_steps();
+        // The startup check loads a second step, even if the job has only one.
+        let step = empty.step.0.min(total_steps - 1);
+        let near_steps = step + 1..total_steps.min(step + 1 + NEAR_STEPS);
+        let near = near_steps.map(move |step| plan.request(StepIndex(step), shard));
+
+        let pass = plan.samples.pass;
+        let first_step = step - step % pass.steps();
+        let shards = u64::from(pass.data_shards());
+        let count = pass.steps().min(total_steps - first_step) * shards;
+        let seed = self.spec.training.seed ^ hash_u64(step * shards + u64::from(shard.0));
+        let order = SampleOrder::new(seed, EpochIndex(0), count);
+        let far = (0..count).map(move |position| {
+            let number = order.sample_at(position);
+            let shard = ShardIndex((number % shards) as u32);
+            plan.request(StepIndex(first_step + number / shards), shard)
+        });
+        near.chain(far)
+    }
+}
+
+/// `problem` describes a sample that could not be decoded.
+fn nothing_kept(samples: u64, problem: Option<String>) -> EngineError {
+    let headline = format!("decode() kept none of {samples} training samples");
+    let error = Diagnostic::error(Code::INVALID_DATA, headline);
+    EngineError::Script(match problem {
+        Some(problem) => error
+            .cause(problem)
+            .hint("to see the traceback, remove data.on_broken"),
+        None => error
+            .hint("return the decoded sample, since None drops it")
+            .hint("to train on a tiny share of the data, filter its files beforehand"),
+    })
+}
