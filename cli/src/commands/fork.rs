@@ -247,6 +247,7 @@ async fn prepare_fork(
     let started_epochs = checkpoint.manifest.step.0.div_ceil(audit.steps_per_epoch);
     changes::check_freeze_epochs(spec, &fork, started_epochs)?;
     let point = fork_point(arguments, parent, spec, &ledger, &audit, &checkpoint)?;
+    batches::mixture_warning(spec, &fork).iter().for_each(emit);
     // Clusters of older releases reject `fork.earlier_code`, so set it only if the code has
     // changed.
     let has_changed_before = spec.fork.iter().any(|fork| !fork.earlier_code.is_empty());

@@ -33,6 +33,16 @@ pub(super) fn check_sampler(parent: &JobSpec, fork: &JobSpec) -> Result<(), Usag
     Err(UsageError::new(headline).hint(format!("set it to {}", new.next_multiple_of(old))))
 }
 
+/// The passes over mixed sources ignore the ends of epochs, so no fork point is exact for them.
+pub(super) fn mixture_warning(parent: &JobSpec, fork: &JobSpec) -> Option<Diagnostic> {
+    let is_reordered = !fork.mixed_sources().is_empty() && fork.reorders(parent);
+    is_reordered.then(|| {
+        let headline = "the current pass over each of data.sources may repeat some samples and \
+                        leave out others, because other batches put it in another order";
+        Diagnostic::warning(Code::CHANGED_TRAINING, headline)
+    })
+}
+
 impl Batches<'_> {
     /// The change at the parent's `step`. `None` if the fork just goes on with the same steps.
     pub(super) fn change_at(&self, step: u64) -> Option<BatchChange> {
