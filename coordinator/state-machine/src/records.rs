@@ -173,6 +173,10 @@ pub struct Evaluation {
     /// `None` if no sample was skipped, and also from older workers and before cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_samples: Option<Box<SkippedSamples>>,
+    /// Whether an older evaluation with the same score ranks higher, as under Lightning's and
+    /// Hugging Face's Trainers. The cluster sets this for jobs with a later `python.edition`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub older_wins_tie: bool,
 }
 
 /// The per-class results of an evaluation.

@@ -79,9 +79,10 @@ pub fn best_checkpoint(
 #[must_use]
 pub fn best_step(checkpoints: &[Checkpoint], evaluations: &[Evaluation]) -> Option<StepIndex> {
     let best_saved = best_checkpoint(checkpoints, evaluations);
-    let best = evaluations
-        .iter()
-        .max_by_key(|evaluation| (rank(evaluation), Some(evaluation.step) == best_saved));
+    let best = evaluations.iter().max_by_key(|evaluation| {
+        let is_saved = Some(evaluation.step) == best_saved;
+        (rank(evaluation), is_saved, tie_rank(evaluation))
+    });
     best.map(|evaluation| evaluation.step)
 }
 
@@ -92,6 +93,14 @@ fn rank(evaluation: &Evaluation) -> (bool, bool, u64) {
     let is_measured = evaluation.samples > 0;
     let has_validation = evaluation.validation.is_some();
     (is_measured, has_validation, evaluation.ranking_score())
+}
+
+/// Orders evaluations of the same [`rank`]; higher is better.
+fn tie_rank(evaluation: &Evaluation) -> u64 {
+    match evaluation.older_wins_tie {
+        true => u64::MAX - evaluation.step.0,
+        false => evaluation.step.0,
+    }
 }
 
 fn newest_steps(complete: &[&CheckpointKey], count: u32) -> BTreeSet<StepIndex> {
@@ -112,7 +121,7 @@ fn epoch_milestones(complete: &[&CheckpointKey], every: u32) -> impl Iterator<It
     first.into_values()
 }
 
-/// The steps of the `count` checkpoints with the best evaluations. The newer one wins a tie.
+/// The steps of the `count` checkpoints with the best evaluations.
 pub(crate) fn best_steps(
     complete: &[&CheckpointKey],
     evaluations: &[Evaluation],
@@ -122,7 +131,7 @@ pub(crate) fn best_steps(
         let evaluation = evaluations
             .iter()
             .find(|candidate| candidate.step == key.step)?;
-        Some((rank(evaluation), key.step))
+        Some((rank(evaluation), tie_rank(evaluation), key.step))
     });
     let mut ranked: Vec<_> = evaluated.collect();
     ranked.sort_by_key(|rank| Reverse(*rank));

@@ -318,6 +318,7 @@ fn evaluation(wire: v1::Evaluation) -> Evaluation {
         without_accuracy: encoded.without_accuracy,
         ranking: encoded.ranking,
         skipped_samples: skipped.map(Box::new),
+        older_wins_tie: false,
     }
 }
 

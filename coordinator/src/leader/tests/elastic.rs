@@ -501,6 +501,7 @@ fn evaluation_reported_by_several_workers_is_recorded_once() {
         without_accuracy: false,
         ranking: None,
         skipped_samples: None,
+        older_wins_tie: false,
     };
     fixture.report(
         0,

@@ -26,6 +26,7 @@ fn report_evaluation(fixture: &mut Fixture<InMemoryLog>, generation: u64, step: 
         without_accuracy: false,
         ranking: None,
         skipped_samples: None,
+        older_wins_tie: false,
     };
     let report = WorkerReport::Evaluated {
         generation: Generation(generation),

@@ -65,6 +65,7 @@ impl Cluster {
         let compacts_epochs = self.version >= ClusterVersion::COMPACTED_EPOCHS;
         let keeps_best = self.version() >= ClusterVersion::BEST_RESULTS;
         let job = self.job_mut(&fence.worker.job)?;
+        evaluation.older_wins_tie = job.spec.edition().is_some();
         let evaluations = &mut job.evaluations;
         let index = evaluations.partition_point(|existing| existing.step < evaluation.step);
         evaluations.insert(index, evaluation);

@@ -349,6 +349,7 @@ pub(super) fn evaluation(step: u64, correct: u64) -> Evaluation {
         without_accuracy: false,
         ranking: None,
         skipped_samples: None,
+        older_wins_tie: false,
     }
 }
 

@@ -88,6 +88,34 @@ fn best_checkpoint_and_evaluation_are_remembered_however_old() {
 }
 
 #[test]
+fn first_of_equal_checkpoints_is_the_best_only_in_a_later_edition() {
+    for (edition, expected) in [(None, 30), (Some(2), 10)] {
+        let mut scenario = Scenario::training();
+        let mut json = serde_json::to_value(&scenario.cluster).unwrap();
+        json["jobs"]["digits-1"]["spec"]["edition"] = edition.into();
+        scenario.cluster = serde_json::from_value(json).unwrap();
+        let by = worker0_fence(&scenario.id, 1);
+        for (step, correct) in [(10, 90), (20, 70), (30, 90)] {
+            scenario.apply_ok(Command::RecordEvaluation {
+                by: by.clone(),
+                evaluation: evaluation(step, correct),
+            });
+            scenario.apply_ok(Command::CommitCheckpoint {
+                worker: by.worker.clone(),
+                key: checkpoint(step, false),
+                slices: vec![slice(0, 5), slice(1, 5)],
+            });
+        }
+        let job = scenario.job();
+        let expected = Some(StepIndex(expected));
+        let best = best_checkpoint(&job.checkpoints, &job.evaluations);
+        assert_eq!(best, expected);
+        assert_eq!(best_step(&job.checkpoints, &job.evaluations), expected);
+        assert_eq!(best_step(&[], &job.evaluations), expected);
+    }
+}
+
+#[test]
 fn rollback_to_step_zero_resets_the_count_of_dropped_epochs() {
     let mut scenario = long_job(3, None);
     let restore = |counter| Command::RestoreFrom {
