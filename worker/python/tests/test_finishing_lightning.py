@@ -5,6 +5,7 @@ import importlib.util
 import json
 import os
 import shutil
+import warnings
 from pathlib import Path
 
 import pytest
@@ -49,7 +50,7 @@ def script(before_trainer="", before_fit="", after_fit="", fit=FIT):
 def logged(folder, name):
     with open(f"{folder}/logs/lightning_logs/version_0/metrics.csv") as file:
         rows = [row for row in csv.DictReader(file) if row[name]]
-    return [float(row[column]) for row in rows for column in ("epoch", "step", name)]
+    return [float(row[column] or -1) for row in rows for column in ("epoch", "step", name)]
 
 
 def assert_like_plain_script(job, keep_best=2):
@@ -120,6 +121,37 @@ def test_long_logger_gets_the_means_of_epochs_and_nothing_from_workers(project):
     assert_like_plain_script(Job(project, source, "step"))
     for name in ("train_loss_step", "train_loss_epoch"):
         assert logged("rest", name) == pytest.approx(logged("plain", name), abs=1e-5)
+
+
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_logger_gets_the_names_of_the_script(project, form):
+    source = script("callbacks.append(pl.callbacks.LearningRateMonitor('epoch'))")
+    names = '"loss/train": loss' + (', "train/loss": loss, "train/a": 1.0' * (form == "step"))
+    source = source.replace('log("train_loss", loss)', f"log_dict({{{names}}})")
+    source = source.replace("-{valid_loss:.2f}", "").replace("valid_loss", "loss/val")
+    assert_like_plain_script(Job(project, source, form))
+    file = "logs/lightning_logs/version_0/metrics.csv"
+    plain, rest = (Path(folder, file).read_text().splitlines()[0] for folder in ("plain", "rest"))
+    assert rest == plain
+    for name in set(plain.split(",")) - {"epoch", "step"}:
+        assert logged("rest", name)[2::3] == pytest.approx(logged("plain", name)[2::3], abs=1e-5)
+
+
+def test_first_of_equal_scores_is_the_best_and_is_named_if_lost(project):
+    source = script().replace("(self.layer.bias - 0.2).abs().sum()", "1.0")
+    job = Job(project, source.replace("save_top_k=2", "save_top_k=1"))
+    assert "warning: " not in job.train(keep_best=1).finish()
+    assert json.loads(Path("rest/results.json").read_text())["best_name"].startswith("epoch=0")
+    del job.result["checkpoints"][0]
+    assert_contains(job.finish(), "step 4 had the best valid_loss, but the job has not kept it")
+
+
+def test_script_for_one_device_is_not_advised_to_synchronize_its_logs(project):
+    source = script().replace('"train_loss", loss', '"train_loss", loss, on_epoch=True')
+    job = Job(project, source, "step")
+    with warnings.catch_warnings():
+        warnings.filterwarnings("error", ".*sync_dist")
+        assert job.train().result["steps"] == 16
 
 
 @pytest.mark.skipif(not importlib.util.find_spec("jsonargparse"), reason="LightningCLI needs it")

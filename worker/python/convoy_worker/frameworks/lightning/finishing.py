@@ -15,10 +15,10 @@ import torch
 
 from convoy_worker.frameworks.copying import TrainerCopier
 from convoy_worker.frameworks.job_result import Checkpoint, JobResult, TrainedSteps, warn
-from convoy_worker.frameworks.lightning.callbacks import runs_in_steps
+from convoy_worker.frameworks.lightning.callbacks import of_kind, runs_in_steps
 from convoy_worker.frameworks.lightning.hooks import lightning_package
 from convoy_worker.frameworks.lightning.loop.loaders import OneBatch
-from convoy_worker.frameworks.lightning.loop.state import trainer_state
+from convoy_worker.frameworks.lightning.loop.state import LoopState, trainer_state
 from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
 from convoy_worker.frameworks.lightning.validation import LOSS_NAMES, metric_name
 from convoy_worker.patches import finishing as patches
@@ -58,6 +58,8 @@ class Replay:
         self.result = result
         # The name under which the module logs the metric that Convoy calls "loss".
         self.loss_name = LOSS_NAMES[0]
+        # Only in the "step" form.
+        self.loop_state: LoopState | None = None
 
     def run(self, _run_stage: Callable[[], None]) -> None:
         """Replaces the sanity check and the training loop."""
@@ -71,7 +73,9 @@ class Replay:
         self.result.restore_files()
         load = self.load_parts
         if self.result.has_real_loop:
-            load = functools.partial(self.result.load_state, state=self.describe_state())
+            state = self.describe_state()
+            self.loop_state = state["loop"]
+            load = functools.partial(self.result.load_state, state=state)
         for checkpoint in self.result.checkpoints:
             load(checkpoint)
             if checkpoint.step == self.result.steps:
@@ -168,9 +172,15 @@ class Replay:
         }
 
     def training_metrics(self, entry: TrainedSteps) -> dict[str, float]:
-        """Convoy has removed any prefix "train/". A module that logs "val/loss" likely uses it."""
-        prefix = "train/" if "/" in self.loss_name else ""
+        """The values of these steps, with any prefix "train/" that Convoy has removed."""
         values = dict(entry.values)
+        if self.loop_state:
+            names = self.loop_state.own_names
+            reserved = {"loss": entry.loss, "learning_rate": entry.learning_rate}
+            values |= {name: value for name, value in reserved.items() if name in names}
+            return {names.get(name, name): value for name, value in values.items()}
+        # The "loss" form stores no names. A module that logs "val/loss" likely uses the prefix.
+        prefix = "train/" if self.loss_name.endswith("/loss") else ""
         if not any("loss" in name for name in values):
             values["loss"] = entry.loss
         return {
@@ -290,11 +300,12 @@ class Replay:
             score = self.validation_metrics(step).get(callback.monitor, math.nan)
             if not math.isnan(score):
                 scores[step] = sign * score
-        kept = [scores.get(checkpoint.step, -math.inf) for checkpoint in self.result.checkpoints]
-        if scores and max(scores.values()) > max(kept):
+        # As in the callback, the first of equal scores is the best.
+        best = max(scores, key=scores.__getitem__, default=None)
+        if best and all(checkpoint.step != best for checkpoint in self.result.checkpoints):
             warn(
-                f"step {max(scores, key=scores.__getitem__)} had the best {callback.monitor}, but "
-                f"the job has not kept it. The best kept checkpoint is {callback.best_model_path}",
+                f"step {best} had the best {callback.monitor}, but the job has not kept it. The "
+                f"best kept checkpoint is {callback.best_model_path}",
                 f'before training, set training.best_by = "{metric_name(callback.monitor)}" and '
                 "checkpoints.keep_best = 1",
             )
@@ -313,7 +324,7 @@ class Replay:
     def log_history(self) -> None:
         trainer = self.trainer
         rows = [(step, self.validation_metrics(step)) for step in self.result.evaluations]
-        rows = sorted(self.training_rows() + rows, key=lambda row: row[0])
+        rows = sorted(self.rate_rows() + self.training_rows() + rows, key=lambda row: row[0])
         # The job may have continued from a `ckpt_path`.
         first_step = trainer.fit_loop.epoch_loop._batches_that_stepped - self.result.steps
         for logger in trainer.loggers:
@@ -323,27 +334,45 @@ class Replay:
                 logger.log_metrics(metrics | {"epoch": index // self.steps_per_pass()}, step=index)
             logger.save()
 
+    def rate_rows(self) -> list[tuple[int, dict[str, float]]]:
+        """What a LearningRateMonitor would have logged. In the "step" form, it has run itself."""
+        trainer = self.trainer
+        monitors = of_kind(trainer, "LearningRateMonitor")
+        if self.result.has_real_loop or not monitors:
+            return []
+        intervals = {config.interval for config in trainer.lr_scheduler_configs}
+        if monitors[0].logging_interval:
+            intervals = {monitors[0].logging_interval}
+        name = f"lr-{type(trainer.optimizers[0]).__name__}"
+        # It logs in the first step of each pass, or else in the last of each logging interval.
+        period, offset = self.steps_per_pass(), 1
+        if intervals != {"epoch"}:
+            period, offset = trainer.log_every_n_steps, 0
+        rows = []
+        for entry in self.result.training:
+            end = entry.step - offset
+            if period and end // period != (end - entry.steps) // period:
+                rows.append((entry.step, {name: entry.learning_rate}))
+        return rows
+
     def training_rows(self) -> list[tuple[int, dict[str, float]]]:
         """The training metrics that the Trainer would have logged, with their steps."""
-        trainer = self.trainer
-        rate_monitor = lightning_package(trainer.lightning_module).callbacks.LearningRateMonitor
-        logs_rate = any(isinstance(callback, rate_monitor) for callback in trainer.callbacks)
+        entries = self.result.training
         rows = []
         last_logged = 0
-        previous: dict[str, float] | None = None
-        for entry in self.result.training:
+        # The first step is compared with the second.
+        previous = self.training_metrics(entries[1]) if len(entries) > 1 else {}
+        for entry in entries:
             metrics = self.training_metrics(entry)
-            if logs_rate and trainer.optimizers:
-                metrics[f"lr-{type(trainer.optimizers[0]).__name__}"] = entry.learning_rate
-            if 0 < trainer.log_every_n_steps <= entry.step - last_logged:
+            if 0 < self.trainer.log_every_n_steps <= entry.step - last_logged:
                 last_logged = entry.step
                 rows.append((entry.step, metrics))
-            elif previous and metrics.keys() - previous.keys():
+            elif metrics.keys() - previous.keys():
                 # Values that not every step has, such as an epoch's means, are always logged.
                 rare = {name: value for name, value in metrics.items() if name not in previous}
                 rows.append((entry.step, rare))
             previous = metrics
-        return rows
+        return [(step, metrics) for step, metrics in rows if metrics]
 
 
 def set_counts(progress: Any, total: int, current: int) -> None:

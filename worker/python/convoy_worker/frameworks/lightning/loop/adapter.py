@@ -7,6 +7,7 @@ or rolled back with that step.
 """
 
 import os
+import warnings
 from typing import Any
 
 from torch.utils import data
@@ -32,6 +33,9 @@ class LoopAdapter:
     def __init__(self, script: Script, call: TrainerCall) -> None:
         self.script = script
         self.template = template = Template(script, call)
+        if not template.hardware.is_distributed:
+            # Convoy combines the values of the ranks itself.
+            warnings.filterwarnings("ignore", "It is recommended to use `self.log.*sync_dist")
         loaders.require_indexes(template.training_loader.dataset)
         script.loader_batch_size = template.training_loader.batch_size
         self.split = loaders.read_loader(script, template.training_loader, loaders.TRAINING_HOOK)

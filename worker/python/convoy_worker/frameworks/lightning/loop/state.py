@@ -3,7 +3,7 @@
 import builtins
 import dataclasses
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 import torch
@@ -13,6 +13,7 @@ from torchmetrics import Metric
 from convoy_worker.frameworks.callback_state import CallbackState
 from convoy_worker.frameworks.copying import TrainerCopier
 from convoy_worker.frameworks.lightning.callbacks import runs_in_steps
+from convoy_worker.training.logged_values import RESERVED_NAMES, curve_name
 
 # A time, and the record of the constructor's arguments.
 IGNORED = ("trainer._last_val_time", "trainer.convoy_options")
@@ -56,6 +57,16 @@ class LoopState:
         self.trainer = trainer
         # The metrics of the latest step, or None if it did not validate.
         self.metrics: dict[str, float] | None = None
+        # The logged names that the job's curves don't show, by the names of those curves.
+        self.own_names: dict[str, str] = {}
+
+    def record_names(self, names: Iterable[str]) -> None:
+        """The loggers get the values under these names in the rest of the script."""
+        for name in names:
+            curve = curve_name(name)
+            if curve and (curve != name or curve in RESERVED_NAMES):
+                # Saved states share the old dict.
+                self.own_names = self.own_names | {curve: name}
 
     def progress_trackers(self) -> list[Any]:
         epoch_loop = self.trainer.fit_loop.epoch_loop
@@ -77,6 +88,7 @@ class LoopState:
             (self.trainer._logger_connector, "_current_fx"),
             (self.trainer._logger_connector, "_first_loop_iter"),
             (self, "metrics"),
+            (self, "own_names"),
         ]
 
     def metric_dicts(self) -> list[dict[str, Any]]:

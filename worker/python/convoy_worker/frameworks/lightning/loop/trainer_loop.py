@@ -132,6 +132,7 @@ class TrainerLoop:
                 code=Code.UNSUPPORTED_FEATURE,
             )
         state.metrics = self.validation.take_metrics(ends_epoch)
+        state.record_names(log.values)
         self.trainer.lightning_module._metric_attributes = None
         loss = torch.stack(self.losses).mean() if self.losses else logged_loss(log.values)
         return log.values | {"loss": loss}
