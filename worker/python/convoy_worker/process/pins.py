@@ -80,7 +80,7 @@ def read_list() -> list[PinnedFile]:
 
 
 def read_written() -> set[str]:
-    """The originals that earlier workers on this node have written, and that still exist."""
+    """The originals that workers on this node have written, and that still exist."""
     try:
         paths = Path(WRITTEN_LIST).read_bytes().split(b"\0")
     except OSError:
@@ -186,6 +186,8 @@ class Pins:
             line.partition(" /")[2]
             for line in os.fsdecode(Path("/proc/self/maps").read_bytes()).splitlines()
         }
+        # The table lacks what other workers have written since this one started.
+        outputs = read_written() if has_unredirected_programs else set()
         for file, state in self.states():
             if state & REPLACED or file.name in self.named or file.name == LOCK_FILE:
                 continue
@@ -198,11 +200,12 @@ class Pins:
                     "the job may use the changed version, because programs and libraries are always"
                     " loaded from the current file"
                 )
-            elif has_unredirected_programs and not state & WRITTEN:
+            elif has_unredirected_programs and not (state & WRITTEN or file.original in outputs):
                 reason = (
                     "a program that the job runs would read the changed file, because that program "
                     "is linked statically or runs without LD_PRELOAD"
                 )
+                hint = "libraries run such programs too; ignore this if none reads the file"
             elif state & USED and not state & WRITTEN and not file.name.endswith(".py"):
                 reason = "the job keeps reading the original version"
                 hint = (
