@@ -168,10 +168,18 @@ fn write_spec(path: &Path, spec: &JobSpec) -> anyhow::Result<()> {
 }
 
 /// Prints what the check found out, apart from the numbers of samples.
-pub(crate) fn print_report(report: &ScriptReport) {
+pub(crate) fn print_report(spec: &JobSpec, report: &ScriptReport) {
+    let model = match spec.runs_trainer_loop() {
+        // The Trainer's hooks may freeze and unfreeze them.
+        true => format!(
+            "{} in optimizers",
+            count(report.trained_values, "parameter")
+        ),
+        false => count(report.trained_values, "trainable parameter"),
+    };
     let parameters = Vec::from_iter(report.parameters.keys().cloned());
     let rows = [
-        ("model", count(report.trained_values, "trainable parameter")),
+        ("model", model),
         ("parameters", parameters.join(", ")),
         ("metrics", report.metrics.join(", ")),
         ("environment", report.environment.clone()),

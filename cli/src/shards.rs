@@ -143,7 +143,9 @@ pub(crate) fn stated_batch_warning(report: &ScriptReport, spec: &JobSpec) -> Opt
         );
     }
     let samples = batch / shards;
-    (shards > 1 && samples < MIN_BATCH_NORM_SHARD).then(|| {
+    // For a Trainer, the check knows the model, and warns if its batches were split.
+    let has_trainer = spec.python.as_ref().is_some_and(|python| python.main);
+    (shards > 1 && samples < MIN_BATCH_NORM_SHARD && !has_trainer).then(|| {
         let headline = format!(
             "with a batch of {batch}, each of {shards} data shards gets {}, which may be too few \
              if the model has BatchNorm",

@@ -143,7 +143,7 @@ fn validate_script(arguments: &ValidateArguments, spec: &JobSpec) -> anyhow::Res
     };
     print_verdict(arguments, spec, Some(sizes));
     summary.iter().flatten().for_each(print_line);
-    script_check::print_report(&report);
+    script_check::print_report(spec, &report);
     Ok(ExitCode::SUCCESS)
 }
 

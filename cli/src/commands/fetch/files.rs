@@ -293,7 +293,7 @@ impl Destination {
         let files = count(self.saved_files, "file");
         let bytes = size(self.saved_bytes);
         print_line(format_args!(
-            "{folder}: {files} written by the script, {bytes}"
+            "{folder}: {files} of the job's output, {bytes}"
         ));
         if self.moved_files > MAX_MESSAGES {
             let moved = count(self.moved_files, "file");

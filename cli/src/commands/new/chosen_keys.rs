@@ -95,11 +95,13 @@ impl ChosenKeys {
     }
 
     pub(super) fn print(&self) {
-        for (key, _) in KEYS {
-            if let Some(value) = self.get(key) {
-                let note = format!("Convoy sets {key} = {value}, which the script needs");
-                emit(&Diagnostic::note(printable(&note)));
-            }
+        // The number of data shards mostly follows from `--workers`.
+        let keys = KEYS.iter().filter(|(key, _)| *key != DATA_SHARDS);
+        let settings = keys.filter_map(|(key, _)| Some(format!("{key} = {}", self.get(key)?)));
+        let settings = Vec::from_iter(settings).join(", ");
+        if !settings.is_empty() {
+            let note = format!("to follow the script, Convoy sets {settings}");
+            emit(&Diagnostic::note(printable(&note)));
         }
     }
 

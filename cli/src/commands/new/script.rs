@@ -46,7 +46,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let checked = choose_keys(&mut template, &mut check, arguments, &out);
     template.chosen.print();
     let (draft, mut report) = checked.map_err(|error| with_hints(error, &template, &draft))?;
-    script_check::print_report(&report);
+    script_check::print_report(&draft, &report);
     // The check lowers the number of data shards if the batches of the script's Trainer are too
     // small to split further. Additional workers would have no shard.
     workers.count = workers.count.min(template.data_shards());

@@ -146,10 +146,10 @@ def warn_of_ignored_settings(script: Script, loader: "data.DataLoader[Any]", hoo
         "ignored",
         ignored,
     )
-    script.notes.append(
-        f"{hook}(): only dataset and collate_fn are used; training.global_batch replaces "
-        f"batch_size={loader.batch_size}"
-    )
+    note = f"{hook}(): only dataset and collate_fn are used"
+    if loader.batch_size != script.training["global_batch"]:
+        note += f"; training.global_batch replaces batch_size={loader.batch_size}"
+    script.notes.append(note)
 
 
 def training_sampler(split: Split, dataset: Any) -> Any:
