@@ -5,6 +5,7 @@ then runs in a fork of it, because loading a script patches torch and sets globa
 """
 
 import gc
+import os
 from pathlib import Path
 
 import pytest
@@ -79,3 +80,23 @@ def transformers():
     import transformers.trainer_seq2seq
 
     return transformers
+
+
+@pytest.fixture(scope="session")
+def wds():
+    import webdataset
+
+    return webdataset
+
+
+@pytest.fixture(scope="session")
+def datasets(tmp_path_factory):
+    """Imports Hugging Face's datasets once, with a cache of its own and without the Hub."""
+    os.environ["HF_DATASETS_CACHE"] = str(tmp_path_factory.mktemp("datasets"))
+    os.environ["HF_DATASETS_OFFLINE"] = "1"
+    import datasets
+
+    datasets.disable_progress_bars()
+    # After each pass over Parquet files, newer versions sleep for their threads.
+    datasets.config.SLEEP_TIME_ON_THREADS_SHUTDOWN = 0
+    return datasets

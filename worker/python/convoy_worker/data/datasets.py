@@ -10,11 +10,13 @@ from typing import Any
 
 import convoy_native
 import torch
-from torch.utils.data import ConcatDataset, DataLoader, IterableDataset, Subset, default_collate
+from torch.utils.data import ConcatDataset, DataLoader, Subset, default_collate
 
 from convoy_worker.data.batch_file import DecodedBatch, should_pin
 from convoy_worker.data.decoding import Decoder
 from convoy_worker.data.loading import Request
+from convoy_worker.data.pipelines.reading import is_streamed
+from convoy_worker.data.pipelines.stream import Stream, complete_decoders, open_stream
 from convoy_worker.data.samples import Image, file_of, find_images, innermost
 from convoy_worker.process.errors import (
     SAMPLE_ATTRIBUTE,
@@ -68,15 +70,19 @@ class Datasets:
         dataset = self.script.call(name)
         if dataset is None and name != "dataset":
             return None
+        if isinstance(dataset, Stream):
+            # The adapter of a Trainer has installed it.
+            return None
+        if is_streamed(dataset):
+            open_stream(self.script, dataset, is_training=name == "dataset")
+            return None
         subject = "the training dataset" if name == "dataset" else "the validation dataset"
         if isinstance(dataset, DataLoader):
             raise ScriptError(
                 f"{name}() returns a DataLoader",
                 hint="return its dataset instead, and move any collate_fn into collate()",
             )
-        if isinstance(dataset, IterableDataset) or not (
-            hasattr(dataset, "__getitem__") and hasattr(dataset, "__len__")
-        ):
+        if not (hasattr(dataset, "__getitem__") and hasattr(dataset, "__len__")):
             raise ScriptError(
                 f"{subject} is of type {type(dataset).__name__}, but workers load samples by index",
                 hint=return_cures(dataset) or "use a Dataset with __getitem__ and __len__",
@@ -106,6 +112,7 @@ class Datasets:
                 f"{name} has its own validation dataset, but the job spec has data.test",
                 hint="remove one of them",
             )
+        complete_decoders(self.script)
         return Decoder(self.script, self.seeder)
 
     def set_epoch(self, epoch: int) -> None:

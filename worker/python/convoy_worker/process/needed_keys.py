@@ -18,7 +18,8 @@ def suggest_step_form() -> None:
     """Called after the script has failed its check. The Trainer's own loop may be able to run what
     the form "loss" can't, such as a step that changes weights.
     """
-    if Job.has_trainer and Job.edition > 1:
+    lacks_files = any(key.startswith("data.") for key in NEEDED)
+    if Job.has_trainer and Job.edition > 1 and not lacks_files:
         need("python.form", "step")
 
 

@@ -3,7 +3,12 @@
 from typing import TYPE_CHECKING
 
 from convoy_worker.process.errors import Code, ScriptError
-from convoy_worker.script.contract import TRAINING_FUNCTIONS, accepts, misspelled_functions
+from convoy_worker.script.contract import (
+    DECODE_FUNCTIONS,
+    TRAINING_FUNCTIONS,
+    accepts,
+    misspelled_functions,
+)
 from convoy_worker.script.importing import PORTING_CURE
 
 if TYPE_CHECKING:
@@ -33,6 +38,9 @@ def check_functions(script: "Script") -> None:
             )
     if not script.is_main:
         undefined = [name for name in script.contract if name not in script.functions]
+        if "dataset" in script.functions:
+            # Its pipeline decodes, perhaps with a function of a similar name.
+            undefined = [name for name in undefined if name not in DECODE_FUNCTIONS]
         for name, similar in misspelled_functions(script.module, undefined).items():
             if name not in script.contract:
                 problem = f"Convoy does not call {name}()"

@@ -97,6 +97,8 @@ class Script(Hooks):
         # data shard in the last of them.
         self.steps_per_pass = 0
         self.last_shard_sizes: list[int] = []
+        # The samples of a Trainer's epoch, if its pipeline makes that something other than a pass.
+        self.epoch_samples: int | None = None
         # Whether this is the check of `convoy new` or `convoy validate`. Set before its steps.
         self.is_trial = False
         # Set by an adapter that has found a DataLoader for training.
