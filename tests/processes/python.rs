@@ -12,6 +12,7 @@ mod loading;
 mod logged_values;
 mod output_files;
 mod pins;
+mod pipelines;
 mod ranks;
 mod reports;
 mod rules;

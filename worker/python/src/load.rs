@@ -116,7 +116,10 @@ impl ScriptEngine {
         // Convoy's readers of images use threads, so they need no loader processes.
         let (opened, processes) = match spec.data.is_some() && !spec.has_decode() {
             true => (open_with_readers(&spec, files, on_gpu)?, 0),
-            false => (open_with_loaders(&spec, files, on_gpu, processes)?, processes),
+            false => (
+                open_with_loaders(&spec, files, on_gpu, processes)?,
+                processes,
+            ),
         };
         let replica = opened.replica;
         let plan = opened.plan;

@@ -54,10 +54,13 @@ class JobResult:
             for entry in result["checkpoints"]
         ]
         self.steps = self.checkpoints[-1].step
+        # The length of a streamed loader is unknown, so only the job knows its epochs.
+        self.is_streamed: bool = spec["python"].get("decode", False)
+        self.steps_per_epoch: int = result["steps_per_epoch"]
         # None if the job's epochs are not the Trainer's passes over the data.
         self.steps_per_pass: int | None = None
         if "steps" not in spec["training"]:
-            self.steps_per_pass = result["steps_per_epoch"]
+            self.steps_per_pass = self.steps_per_epoch
         self.evaluations: dict[int, dict[str, float]] = {}
         for entry in result["evaluations"]:
             # `all_metrics` comes from a file, which may have been lost with its node.

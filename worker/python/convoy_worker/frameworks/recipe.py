@@ -153,7 +153,8 @@ class Recipe:
         """
         evaluates_once_per_pass = evaluate_every_steps in (None, steps_per_pass)
         has_whole_epochs = steps % steps_per_pass == 0 and evaluates_once_per_pass
-        if has_whole_epochs and "steps" not in self.script.training:
+        counts_steps = "steps" in self.script.training or self.script.epoch_samples
+        if has_whole_epochs and not counts_steps:
             self.declare("training.epochs", steps // steps_per_pass)
             return
         self.declare("training.steps", steps)

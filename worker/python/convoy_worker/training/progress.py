@@ -1,6 +1,7 @@
 """What a script is told about its position in the job."""
 
 from dataclasses import dataclass
+from typing import Any
 
 
 @dataclass(frozen=True)
@@ -17,3 +18,11 @@ class Progress:
     steps: int
     steps_per_epoch: int
     epochs: int
+
+
+def steps_of_trainer_epoch(training: dict[str, Any], samples: int) -> int:
+    """For a spec that trains by steps, perhaps with another batch than its Trainer's."""
+    steps = samples / training["global_batch"]
+    # A fork with other batches has rounded this, and the two should still end together.
+    interval: int = training.get("evaluate_every_steps", 0)
+    return max(interval if abs(interval - steps) < 1 else round(steps), 1)

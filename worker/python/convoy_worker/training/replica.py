@@ -48,7 +48,7 @@ from convoy_worker.training.batch_loading import BatchLoading
 from convoy_worker.training.check_files import CheckFiles
 from convoy_worker.training.evaluation import Evaluation
 from convoy_worker.training.loss_form import split_result
-from convoy_worker.training.progress import Progress
+from convoy_worker.training.progress import Progress, steps_of_trainer_epoch
 from convoy_worker.training.reports import save_images
 
 AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
@@ -193,6 +193,9 @@ class Replica(CheckFiles, BatchLoading, ABC):
         return self.script.step_validation_samples if self.script.step_metrics else 0
 
     def set_pass(self, steps: int, last_shard_sizes: list[int]) -> None:
+        if self.script.epoch_samples and "steps" in self.training:
+            # Such a job has only full steps, and the Trainer counts its own epochs.
+            steps = steps_of_trainer_epoch(self.training, self.script.epoch_samples)
         self.script.steps_per_pass = steps
         self.script.last_shard_sizes = last_shard_sizes
 

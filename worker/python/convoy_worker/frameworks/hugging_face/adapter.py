@@ -15,6 +15,8 @@ from typing import Any
 import transformers
 from torch.utils import data
 
+from convoy_worker.data.pipelines.reading import is_streamed
+from convoy_worker.frameworks import streams
 from convoy_worker.frameworks.hugging_face import loss_form, step_form
 from convoy_worker.frameworks.hugging_face.forms import (
     check_form,
@@ -23,7 +25,7 @@ from convoy_worker.frameworks.hugging_face.forms import (
 )
 from convoy_worker.frameworks.hugging_face.recipe import declare_recipe, read_schedule
 from convoy_worker.frameworks.recipe import Recipe, sampler_of
-from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.errors import Code
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
@@ -39,6 +41,10 @@ def adapt(script: Script, call: TrainerCall) -> None:
     trainer._train_batch_size = trainer.args.per_device_train_batch_size
     remove_collator_seed(trainer.data_collator)
     loader = trainer.get_train_dataloader()
+    if is_streamed(loader):
+        arguments = trainer.args
+        limits = streams.Limits(1, arguments.gradient_accumulation_steps, arguments.max_steps)
+        loader = streams.training_loader(script, loss_form.unwrapped(loader), limits)
     adapt_data(script, loader)
     schedule = read_schedule(call, loader)
     check_last_step(script, loader, schedule)
@@ -55,12 +61,6 @@ def adapt_data(script: Script, loader: Any) -> None:
     # Expose the collator as a global of the script, because Convoy searches the globals for random
     # generators to seed.
     vars(script.module)["data_collator()"] = loader.collate_fn
-    if isinstance(loader.dataset, data.IterableDataset):
-        raise ScriptError(
-            "the Trainer's train_dataset is streamed, but workers load samples by index",
-            hint="load it without streaming=True",
-            code=Code.UNSUPPORTED_FEATURE,
-        )
     script.functions["dataset"] = lambda: loader.dataset
     sampler = sampler_of(loader)
     if script.has_sampler:

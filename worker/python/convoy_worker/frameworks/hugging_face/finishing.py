@@ -61,6 +61,8 @@ class Replay:
     def plan_no_epochs(self, plan: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         self.epochs, steps_per_pass, *others = plan(*arguments, **options)
         self.steps_per_pass: int = self.result.steps_per_pass or steps_per_pass
+        if self.result.is_streamed and self.trainer.args.eval_strategy != "steps":
+            self.steps_per_pass = self.result.steps_per_epoch
         return 0, steps_per_pass, *others
 
     def run(self, begin: Callable[..., Any], *arguments: Any, **options: Any) -> Any:

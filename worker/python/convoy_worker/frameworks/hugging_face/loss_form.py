@@ -18,7 +18,9 @@ from accelerate.utils import convert_outputs_to_fp32
 from transformers.trainer_pt_utils import EvalLoopContainer
 
 from convoy_worker import patches
-from convoy_worker.frameworks.hugging_face.forms import STEP_CURE
+from convoy_worker.data.pipelines.reading import is_streamed
+from convoy_worker.frameworks import streams
+from convoy_worker.frameworks.hugging_face.forms import STEP_CURE, require_step_form
 from convoy_worker.frameworks.hugging_face.missing_loss import explaining_missing_loss
 from convoy_worker.frameworks.hugging_face.outputs import copy_to_host, is_number
 from convoy_worker.frameworks.hugging_face.recipe import evaluates, metric_name
@@ -48,6 +50,10 @@ def adapt(script: Script, call: TrainerCall, train_loader: Any) -> None:
     )
     if evaluates(script, trainer):
         loader = trainer.get_eval_dataloader()
+        if is_streamed(loader) and script.edition > 1:
+            loader = streams.validation_loader(
+                script, unwrapped(loader), lambda feature: require_step_form([feature])
+            )
         Recipe(script).check_validation_batch(trainer.args.per_device_eval_batch_size)
         script.functions.update(
             validation_dataset=lambda: loader.dataset,
@@ -55,6 +61,11 @@ def adapt(script: Script, call: TrainerCall, train_loader: Any) -> None:
         )
         script.functions["evaluate"] = form.evaluate
         script.summarize_outputs = form.compute_metrics if trainer.compute_metrics else None
+
+
+def unwrapped(loader: Any) -> Any:
+    """The loader that Accelerate has prepared."""
+    return getattr(loader, "base_dataloader", loader)
 
 
 class LossForm:

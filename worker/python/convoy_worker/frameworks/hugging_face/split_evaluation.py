@@ -14,6 +14,7 @@ from accelerate.data_loader import DataLoaderShard, DataLoaderStateMixin
 from accelerate.state import GradientState
 from torch.utils import data
 
+from convoy_worker.data.pipelines.repeatable import with_fixed_order
 from convoy_worker.distributed.exchanges import Gather
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.hugging_face.customization import overridden_methods
@@ -69,7 +70,7 @@ class SplitEvaluation:
         self.script.note_validation_batch()
         self.seeder.seed("evaluation")
         if not (self.is_divisible and has_indexed_batches(dataloader)):
-            return self.original(dataloader, *arguments, **options)
+            return self.original(with_fixed_order(dataloader), *arguments, **options)
         # The names of the script's own metrics may depend on the data.
         is_short = self.trainer.compute_metrics is None if self.is_sample else self.script.is_trial
         if is_short and self.may_shorten:

@@ -12,7 +12,9 @@ import transformers
 from accelerate.state import AcceleratorState
 from accelerate.utils import AutocastKwargs
 
+from convoy_worker.data.pipelines.repeatable import with_fixed_order
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.frameworks import streams
 from convoy_worker.frameworks.batches import collate_in_batches
 from convoy_worker.frameworks.hugging_face.customization import running_callbacks, training_events
 from convoy_worker.frameworks.hugging_face.loop import Loop
@@ -37,6 +39,7 @@ LOADER_ARGUMENTS = {
 
 
 def adapt(script: Script, call: TrainerCall, loader: Any, schedule: Schedule) -> None:
+    streams.reject_test_files(script)
     trainer = call.trainer
     accumulation = trainer.args.gradient_accumulation_steps
     script.functions.update(
@@ -146,6 +149,11 @@ def mixed_precision(script: Script, arguments: Any) -> str:
 def adjust_for_ranks(trainer: Any, precision: str) -> None:
     """Changes the script's Trainer, before it is copied."""
     trainer.callback_handler.callbacks = running_callbacks(trainer)
+    if isinstance(trainer.eval_dataset, dict):
+        for name, dataset in trainer.eval_dataset.items():
+            trainer.eval_dataset[name] = with_fixed_order(dataset)
+    else:
+        trainer.eval_dataset = with_fixed_order(trainer.eval_dataset)
     arguments = trainer.args
     vars(arguments).update(LOADER_ARGUMENTS)
     arguments.auto_find_batch_size = False

@@ -23,6 +23,7 @@ from torch.utils import data
 from torchmetrics import Metric, MetricCollection
 
 from convoy_worker import patches
+from convoy_worker.data.pipelines.reading import is_streamed
 from convoy_worker.frameworks.lightning import hooks, loaders
 from convoy_worker.frameworks.lightning.discovery import Builders, Discovery
 from convoy_worker.frameworks.lightning.hooks import as_list, call_step, overrides
@@ -185,13 +186,17 @@ class Adapter:
             owner = self.source if overrides(self.source, hook) else self.module
             self.before_data_hook()
             loader = loaders.call_loader_hook(self.script, owner, hook)
-        elif isinstance(given, data.DataLoader):
+        elif loaders.is_loader(given):
             loader = given
         else:
             collate = self.collate if hook == TRAINING_HOOK else self.training_split.collate
             return Split(given, collate)
         if loader is None:
             return None
+        if is_streamed(loader) and not can_use_step_form(self.script):
+            # `Datasets` takes it apart, as for a script without Lightning.
+            return Split(loader, self.collate)
+        loader = loaders.replace_stream(self.script, loader, hook)
         loaders.require_batches(loader, hook)
         if hook == TRAINING_HOOK:
             self.read_training_loader(loader)

@@ -158,6 +158,8 @@ class Replay:
     def steps_per_pass(self) -> int:
         if self.result.steps_per_pass:
             return self.result.steps_per_pass
+        if self.result.is_streamed and "val_check_interval" not in self.call.options:
+            return self.result.steps_per_epoch
         devices = devices_per_node(self.call) * node_count(self.call)
         batches_per_step = self.trainer.accumulate_grad_batches * devices
         # A loader without a length has infinitely many batches.

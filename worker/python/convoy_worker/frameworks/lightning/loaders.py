@@ -12,6 +12,8 @@ from typing import Any, NamedTuple
 import torch
 from torch.utils import data
 
+from convoy_worker.data.pipelines.reading import is_streamed, only_sets_seeds
+from convoy_worker.frameworks import streams
 from convoy_worker.frameworks.lightning.hooks import as_list, overrides
 from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
 from convoy_worker.frameworks.lightning.unsupported import can_use_step_form, require_step_form
@@ -41,7 +43,7 @@ def call_loader_hook(script: Script, owner: Any, hook: str) -> "data.DataLoader[
     loaders = as_list(getattr(owner, hook)()) if overrides(owner, hook) else []
     if not loaders:
         return None
-    if len(loaders) > 1 or not isinstance(loaders[0], data.DataLoader):
+    if len(loaders) > 1 or not is_loader(loaders[0]):
         if hook == VALIDATION_HOOK and can_use_step_form(script):
             require_step_form(f"{hook}() does not return one DataLoader")
         raise ScriptError(
@@ -61,14 +63,34 @@ def require_batches(loader: "data.DataLoader[Any]", hook: str) -> None:
         )
 
 
-def require_indexes(dataset: Any) -> None:
-    if isinstance(dataset, data.IterableDataset):
+def is_loader(value: Any) -> bool:
+    """A pipeline may form its own batches."""
+    return isinstance(value, data.DataLoader) or is_streamed(value)
+
+
+def replace_stream(script: Script, loader: Any, hook: str) -> Any:
+    """Replaces a loader that streams; see `streams`."""
+    call = script.trainer_call
+    if not (call and is_streamed(loader)):
+        return loader
+    if hook == VALIDATION_HOOK:
+        return streams.validation_loader(script, loader, require_step_form)
+    trainer = call.trainer
+    if trainer.overfit_batches:
         raise ScriptError(
-            f"the training dataset is of type {type(dataset).__name__}, but workers load samples "
-            "by index",
-            hint="use a Dataset with __getitem__ and __len__",
+            "overfit_batches needs the same batches in each epoch, but Convoy shuffles a stream",
+            hint="load those samples into a list",
             code=Code.UNSUPPORTED_FEATURE,
         )
+    limits = streams.Limits(
+        devices=devices_per_node(call) * node_count(call),
+        accumulation=trainer.accumulate_grad_batches,
+        max_steps=int(trainer.max_steps),
+        batches=trainer.limit_train_batches,
+    )
+    # The new loader has that length.
+    trainer.limit_train_batches = 1.0
+    return streams.training_loader(script, loader, limits)
 
 
 def read_loader(script: Script, loader: "data.DataLoader[Any]", hook: str) -> Split:
@@ -116,8 +138,7 @@ def ignored_worker_init(script: Script, loader: "data.DataLoader[Any]", hook: st
         return []
     if script.edition == 1:
         return ["worker_init_fn"]
-    code = getattr(getattr(function, "func", function), "__code__", None)
-    if not any("seed" in name for name in (code.co_names if code else ())):
+    if not only_sets_seeds(function):
         script.refuse_unless_accepted(
             "worker_init_fn",
             f"the worker_init_fn of {hook}() is not run",

@@ -13,12 +13,11 @@ import copy
 import dataclasses
 from typing import Any
 
-from torch.utils import data
-
 from convoy_worker.frameworks.lightning.adapter import Adapter
 from convoy_worker.frameworks.lightning.choice import check_last_step
 from convoy_worker.frameworks.lightning.discovery import Builders
 from convoy_worker.frameworks.lightning.hooks import as_list, uncompiled_module
+from convoy_worker.frameworks.lightning.loaders import is_loader
 from convoy_worker.frameworks.lightning.recipe import LightningRecipe, devices_per_node, node_count
 from convoy_worker.frameworks.lightning.refusals import refuse_undivided_loader
 from convoy_worker.frameworks.lightning.unsupported import can_use_step_form, require_step_form
@@ -28,7 +27,7 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 from convoy_worker.training.loss_form import uncompiled
-from convoy_worker.training.progress import Progress
+from convoy_worker.training.progress import Progress, steps_of_trainer_epoch
 
 
 class MainAdapter(Adapter):
@@ -118,6 +117,12 @@ class MainAdapter(Adapter):
         steps_per_pass = recipe.declare(loader)
         if "steps" in self.script.training and self.script.form == "loss":
             self.steps_per_pass = steps_per_pass
+            if steps_per_pass and loader.batch_size and self.script.edition > 1:
+                # The spec may have another batch, as after a fork.
+                devices = devices_per_node(self.call) * node_count(self.call)
+                batches = steps_per_pass * self.call.trainer.accumulate_grad_batches * devices
+                samples = batches * loader.batch_size
+                self.steps_per_pass = steps_of_trainer_epoch(self.script.training, samples)
 
     def validation_dataset(self) -> Any:
         split = self.validation_split
@@ -173,4 +178,4 @@ def only_loader(given: Any, name: str) -> Any:
 
 
 def is_loader_or_data_module(value: Any) -> bool:
-    return isinstance(value, data.DataLoader) or hasattr(value, "train_dataloader")
+    return is_loader(value) or hasattr(value, "train_dataloader")

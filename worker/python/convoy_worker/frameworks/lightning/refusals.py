@@ -4,6 +4,7 @@ edition 2 must accept them by name.
 
 from typing import Any
 
+from convoy_worker.data.pipelines.stream import Stream
 from convoy_worker.frameworks.lightning.callbacks import FINDERS, is_kind, of_kind
 from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
 from convoy_worker.frameworks.recipe import sampler_of
@@ -54,6 +55,9 @@ def refuse_unsupported_settings(script: Script, call: TrainerCall) -> None:
 def refuse_undivided_loader(script: Script, call: TrainerCall, loader: Any) -> None:
     devices = devices_per_node(call) * node_count(call)
     if devices == 1 or call.options.get("use_distributed_sampler", True):
+        return
+    if isinstance(loader.dataset, Stream):
+        # Its epochs already count what each device reads.
         return
     sampler = sampler_of(loader)
     # A sampler of the script may divide the samples itself.

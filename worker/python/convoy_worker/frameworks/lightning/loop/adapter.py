@@ -13,6 +13,7 @@ from typing import Any
 from torch.utils import data
 
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.frameworks import streams
 from convoy_worker.frameworks.batches import batches_per_pass, collate_in_batches
 from convoy_worker.frameworks.copying import TrainerCopier
 from convoy_worker.frameworks.lightning import loaders
@@ -36,7 +37,7 @@ class LoopAdapter:
         if not template.hardware.is_distributed:
             # Convoy combines the values of the ranks itself.
             warnings.filterwarnings("ignore", "It is recommended to use `self.log.*sync_dist")
-        loaders.require_indexes(template.training_loader.dataset)
+        streams.reject_test_files(script)
         script.loader_batch_size = template.training_loader.batch_size
         self.split = loaders.read_loader(script, template.training_loader, loaders.TRAINING_HOOK)
         self.schedule = Schedule(template)
@@ -105,7 +106,7 @@ class LoopAdapter:
         if self.schedule.first_step:
             # The data's short step is then not the one that ends the Trainer's epoch.
             length = self.script.steps_per_pass * self.schedule.batches_per_step
-        loader = TrainingLoader(self.template.training_loader, length)
+        loader = TrainingLoader(self.template.own_training_loader, length)
         trainer.fit_loop._data_source.instance = loader
         driver = TrainerLoop(trainer, self.schedule, length)
         driver.start()

@@ -16,6 +16,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from convoy_worker.data.pipelines.repeatable import with_fixed_order
 from convoy_worker.distributed.module_broadcasts import broadcast_buffers
 from convoy_worker.distributed.process_group import outside_graphs
 from convoy_worker.distributed.rank import Rank
@@ -109,7 +110,7 @@ class RankStrategy(ParallelStrategy):
         self.lightning_module.to(self.root_device)
 
     def process_dataloader(self, dataloader: Any) -> Any:
-        return private_loader(dataloader)
+        return with_fixed_order(private_loader(dataloader), self.is_distributed, private_loader)
 
     def training_step(self, *arguments: Any, **options: Any) -> Any:
         output = super().training_step(*arguments, **options)

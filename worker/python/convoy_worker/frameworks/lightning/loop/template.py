@@ -13,6 +13,7 @@ from typing import Any
 
 import torch
 
+from convoy_worker.data.pipelines.stream import Stream
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning import callbacks, hooks, loaders
 from convoy_worker.frameworks.lightning.loop.logger import JobLogger
@@ -102,20 +103,23 @@ class Template:
         if not self.trainer.fit_loop._data_source.is_defined():
             raise loaders.no_data_error(self.script)
         found = self.request_loaders(self.trainer.fit_loop)
-        if not isinstance(found, torch.utils.data.DataLoader):
+        if not loaders.is_loader(found):
             raise ScriptError(
                 f"the training data must be one DataLoader, not a {type(found).__name__}",
                 hint="join several datasets with ConcatDataset or StackDataset",
                 code=Code.UNSUPPORTED_FEATURE,
             )
-        loaders.require_batches(found, loaders.TRAINING_HOOK)
         # The copier then finds the dataset, shares it, and notices hooks that change it.
-        self.trainer.fit_loop._data_source.instance = found
-        return found
+        self.trainer.fit_loop._data_source.instance = self.own_training_loader = found
+        loader = loaders.replace_stream(self.script, found, loaders.TRAINING_HOOK)
+        loaders.require_batches(loader, loaders.TRAINING_HOOK)
+        return loader
 
     def check_use_of_rank(self) -> None:
         # Convoy divides the samples of a DistributedSampler itself.
         is_divided = hasattr(self.training_loader.sampler, "num_replicas")
+        if isinstance(self.training_loader.dataset, Stream):
+            is_divided = self.training_loader.dataset.findings.divides_by_rank
         if self.hardware.is_distributed and self.depends_on_rank and not is_divided:
             self.script.refuse_unless_accepted(
                 "global_rank",
