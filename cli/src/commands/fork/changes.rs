@@ -34,11 +34,13 @@ const IMMUTABLE_KEYS: [&str; 21] = [
 ];
 
 /// Exceptions to [`IMMUTABLE_KEYS`].
-const MUTABLE_KEYS: [&str; 4] = [
+const MUTABLE_KEYS: [&str; 5] = [
     "model.dropout",
     "model.freeze_",
     "data.augment.",
     "data.on_broken",
+    // More data shards need a larger cache.
+    "data.cache_mb",
 ];
 
 /// Rejects a change that would invalidate the parent's state or alter its meaning.
@@ -186,6 +188,19 @@ mod tests {
         check(&parent, &spec("python.edition=2")).unwrap();
         let error = check(&parent, &spec("python.script=b.py")).unwrap_err();
         assert!(error.to_string().contains("`convoy fetch`"), "{error}");
+    }
+
+    #[test]
+    fn cache_may_change_but_not_the_shuffle_window() {
+        let text = b"name = 'a'\ncheckpoints.folder = 'c'\n\
+                     python = { script = 'a.py', edition = 2, decode = true }\n\
+                     data = { format = 'raw', train = 's3://data/a.tar' }\n\
+                     training = { epochs = 1, global_batch = 4 }";
+        let spec = |setting: &str| parse_spec(text, "a.toml", &[setting.parse().unwrap()]).unwrap();
+        let parent = spec("training.epochs=1");
+        check(&parent, &spec("data.cache_mb=50000")).unwrap();
+        let error = check(&parent, &spec("data.shuffle_mb=7")).unwrap_err();
+        assert!(error.to_string().contains("data.shuffle_mb"), "{error}");
     }
 
     #[test]
