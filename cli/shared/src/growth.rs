@@ -17,11 +17,17 @@ pub const ANY_JOB: &str = "JOB";
 /// A local run, followed by the flag that locates it if that is needed.
 #[must_use]
 pub fn local_job(job: &str, work_dir: &Path) -> String {
+    let job = shell_quote(job);
     if work_dir == Path::new(DEFAULT_WORK_DIR) {
-        return job.to_owned();
+        return job;
     }
-    let folder = shell_quote(&work_dir.to_string_lossy());
-    format!("{job} --work-dir {folder}")
+    format!("{job}{}", path_flag("--work-dir", work_dir))
+}
+
+/// A flag with a path for a suggested command, after a space.
+#[must_use]
+pub fn path_flag(flag: &str, path: &Path) -> String {
+    format!(" {flag} {}", shell_quote(&path.to_string_lossy()))
 }
 
 /// Checks that `spec` allows `workers` workers. `job` is the job that a fork would continue,

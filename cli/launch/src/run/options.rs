@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use convoy_cli::Interrupt;
 use convoy_cli::arguments::{DEFAULT_WORK_DIR, RendezvousFlags, job_id};
-use convoy_cli::growth::local_job;
+use convoy_cli::growth::{local_job, path_flag};
 use convoy_common::config::SpotCloud;
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
@@ -116,6 +116,31 @@ impl RunOptions {
     /// `job`, followed by the flags that a fork of it needs to run as this command does.
     pub(super) fn with_fork_flags(&self, job: &str) -> String {
         let gpus = if self.gpus { " --gpus" } else { "" };
-        format!("{}{gpus}", local_job(job, &self.work_dir))
+        let python = self.python.as_deref();
+        let python = python.map_or_else(String::new, |path| path_flag("--python", path));
+        format!("{}{gpus}{python}", local_job(job, &self.work_dir))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Arguments {
+        #[command(flatten)]
+        options: RunOptions,
+    }
+
+    #[test]
+    fn suggested_fork_keeps_the_python_and_is_quoted_for_a_shell() {
+        let words = ["run", "--python", "my env", "--work-dir", "my runs"];
+        let options = Arguments::try_parse_from(words).unwrap().options;
+        assert_eq!(
+            options.with_fork_flags("s3://runs/a&b/job-1"),
+            "'s3://runs/a&b/job-1' --work-dir 'my runs' --python 'my env'"
+        );
     }
 }
