@@ -15,7 +15,7 @@ use super::fork::MAX_COUNT;
 use super::{ForkSpec, JobSpec, TrainingSpec};
 use crate::ids::{EpochIndex, StepIndex};
 use crate::partition::PlanError;
-use crate::sample_plan::SamplePlan;
+use crate::sample_plan::{Batching, SamplePlan};
 
 /// A point at which a fork changed the size of the batches, or the order of the samples.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Validate)]
@@ -172,7 +172,15 @@ impl JobSpec {
         let has_other_sampler = self.has_sampler() && (is_resized || self.has_ranks());
         // The sums of samples and those of draws can't be added up.
         let has_other_sums = parent.batching().counts_draws() != self.batching().counts_draws();
-        has_other_batches && (has_shares || has_other_sampler || has_other_sums)
+        // A mixed source continues after the draws of all earlier passes, whose number depends on
+        // the batch size if the rest of a pass is dropped.
+        let drops_rest = matches!(
+            self.batching(),
+            Batching::FullBatches | Batching::BySteps { .. }
+        );
+        let has_moved_sources = drops_rest && !self.mixed_sources().is_empty();
+        has_other_batches
+            && (has_shares || has_other_sampler || has_other_sums || has_moved_sources)
     }
 }
 

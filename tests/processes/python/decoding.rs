@@ -1,5 +1,6 @@
 //! Tests of scripts that decode the samples of tar shards or Parquet files themselves.
 
+mod forks;
 mod s3_server;
 
 use std::collections::BTreeSet;

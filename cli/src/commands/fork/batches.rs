@@ -141,6 +141,7 @@ impl Batches<'_> {
         let is_exact = |step: &u64| self.change_at(*step).is_none_or(|other| other.is_exact());
         let unfinished = checkpoints.filter(|step| *step < self.parent_plan.total_steps());
         let hint = unfinished.filter(is_exact).max();
+        let hint = hint.filter(|_| mixture_warning(self.parent, self.fork).is_none());
         let hint = hint.map(|step| format!("to take each sample once, fork with --step {step}"));
         Diagnostic::warning(Code::CHANGED_TRAINING, headline)
             .cause(cause)

@@ -1,7 +1,6 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::sample_plan::Batching;
 
 fn plan(global_batch: u64, batching: Batching) -> SamplePlan {
     SamplePlan::new(600, global_batch, 2, 4, batching).unwrap()
@@ -29,6 +28,27 @@ fn same_order_repeats_only_the_start_of_one_batch() {
 fn other_order_may_exchange_the_shorter_part_of_the_pass() {
     assert_eq!(outcome(9, true), (2, 216, 200));
     assert_eq!(outcome(21, true), (5, 100, 96));
+}
+
+#[test]
+fn other_full_batches_reorder_mixed_sources_even_on_one_data_shard() {
+    let spec = |batch: u32, drop_last: bool| {
+        let text = format!(
+            "name = 'a'
+python = {{ script = 'a.py', edition = 2, decode = true }}
+training = {{ epochs = 2, global_batch = {batch}, data_shards = 1, drop_last = {drop_last} }}
+checkpoints.folder = 'c'
+data.format = 'raw'
+data.sources = [
+    {{ name = 'a', train = 'a.tar', weight = 1 }},
+    {{ name = 'b', train = 'b.tar', weight = 3 }},
+]"
+        );
+        JobSpec::parse(text.as_bytes(), "a.toml").unwrap()
+    };
+    assert!(spec(100, true).reorders(&spec(24, true)));
+    assert!(!spec(24, true).reorders(&spec(24, true)));
+    assert!(!spec(100, false).reorders(&spec(24, false)));
 }
 
 #[test]
