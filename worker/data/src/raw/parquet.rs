@@ -1,5 +1,7 @@
 //! Finds the row groups of a Parquet file, and turns their rows into the values that pyarrow gives.
 
+mod nesting;
+
 use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 
@@ -36,6 +38,10 @@ const MICROSECONDS_PER_DAY: i128 = 86_400_000_000;
 pub(super) fn scan(reader: RangeReader, path: &Path) -> Result<Scan, ImagesError> {
     let bytes = reader.length();
     let scan = || {
+        // `open` describes a damaged footer.
+        if nesting::is_too_deep(&reader).unwrap_or(false) {
+            return Err(too_deep());
+        }
         let file = open(reader)?;
         let mut runs = Vec::<Run>::new();
         let mut rows = 0;
@@ -106,7 +112,7 @@ fn open(reader: RangeReader) -> Result<SerializedFileReader<RangeReader>, Parque
     let columns = file.metadata().file_metadata().schema_descr().columns();
     let mut depths = columns.iter().map(|column| column.path().parts().len());
     if depths.any(|depth| depth > MAX_DEPTH) {
-        return Err(error(&format!("it is nested more than {MAX_DEPTH} deep")));
+        return Err(too_deep());
     }
     Ok(file)
 }
@@ -126,6 +132,12 @@ fn group_range(group: &RowGroupMetaData) -> Result<Range<u64>, ParquetError> {
 
 fn error(reason: &str) -> ParquetError {
     ParquetError::General(reason.to_owned())
+}
+
+fn too_deep() -> ParquetError {
+    error(&format!(
+        "its columns are nested more than {MAX_DEPTH} deep; store such values as JSON text"
+    ))
 }
 
 fn write_row(pickle: &mut Pickle, row: &Row) {

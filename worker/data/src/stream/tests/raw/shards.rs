@@ -129,6 +129,26 @@ fn unreadable_shards_name_the_cause() {
 }
 
 #[test]
+fn deeply_nested_schema_is_refused_without_overflowing_the_stack() {
+    // Version 1, and a list of 2^17 groups, each of which has the next as its only child.
+    let mut footer = b"\x15\x02\x19\xfc\x80\x80\x08".to_vec();
+    footer.extend(b"\x48\x01a\x15\x02\x00".repeat(1 << 17));
+    let length = (footer.len() as u32).to_le_bytes();
+    let file = [&b"PAR1"[..], &footer[..], &length[..], &b"PAR1"[..]].concat();
+    let error = parse_shard("a.parquet", &file, None).unwrap_err();
+    assert!(error.to_string().contains("more than 64 deep"), "{error}");
+}
+
+#[test]
+fn many_nested_columns_side_by_side_are_read() {
+    let columns = (0..100).map(|number| (format!("column{number}"), json!({"values": [number]})));
+    let row: Value = columns.collect();
+    let file = parquet_file(std::slice::from_ref(&row), &json!({})).unwrap();
+    let rows = parse_shard("a.parquet", &file, None).unwrap();
+    assert_eq!(unpickle(&rows[0]), row);
+}
+
+#[test]
 fn folder_must_have_one_split_in_one_format() {
     let node = Node::new(sorted);
     let error = |train: String| {

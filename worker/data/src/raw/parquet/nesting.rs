@@ -1,0 +1,138 @@
+//! Measures how deeply a Parquet schema is nested, before the `parquet` crate parses it. That
+//! crate recurses without a limit, and a stack overflow can't be caught.
+//!
+//! The footer is a `FileMetaData` of `parquet.thrift`, in Thrift's compact protocol.
+
+use std::io::{self, Read};
+
+use super::MAX_DEPTH;
+use crate::stream::range_reader::RangeReader;
+
+/// The footer's length, and four magic bytes.
+const TAIL_BYTES: u64 = 8;
+
+/// The field of `FileMetaData` that lists the schema's elements, depth first.
+const SCHEMA_FIELD: u64 = 2;
+/// The field of `SchemaElement` that counts its children.
+const CHILDREN_FIELD: u64 = 5;
+
+// Thrift's types, as far as they occur up to the end of the schema.
+const STOP: u8 = 0;
+const TRUE: u8 = 1;
+const FALSE: u8 = 2;
+const BYTE: u8 = 3;
+const I16: u8 = 4;
+const I32: u8 = 5;
+const I64: u8 = 6;
+const BINARY: u8 = 8;
+const STRUCT: u8 = 12;
+
+/// Fails if the footer is damaged.
+pub(super) fn is_too_deep(file: &RangeReader) -> io::Result<bool> {
+    let tail = file.length().saturating_sub(TAIL_BYTES);
+    let mut length = [0; 4];
+    file.at(tail).read_exact(&mut length)?;
+    let start = tail.saturating_sub(u32::from_le_bytes(length).into());
+    let mut footer = Footer(file.at(start));
+    // For each enclosing group, the number of children that have yet to come.
+    let mut groups = Vec::<u64>::new();
+    for _ in 0..footer.find_schema()? {
+        if let Some(remaining) = groups.last_mut() {
+            *remaining -= 1;
+        }
+        match footer.read_struct(0)? {
+            0 => {
+                while groups.last() == Some(&0) {
+                    groups.pop();
+                }
+            }
+            children => groups.push(children),
+        }
+        if groups.len() > MAX_DEPTH {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+struct Footer(RangeReader);
+
+impl Footer {
+    /// Advances to the schema's first element, and returns the number of elements.
+    fn find_schema(&mut self) -> io::Result<u64> {
+        let mut id = 0;
+        loop {
+            let kind = self.read_field_header(&mut id)?;
+            if id == SCHEMA_FIELD {
+                break;
+            }
+            self.read_value(kind, 0)?;
+        }
+        match self.read_byte()? >> 4 {
+            15 => self.read_varint(),
+            elements => Ok(elements.into()),
+        }
+    }
+
+    /// Returns the value of [`CHILDREN_FIELD`], or 0.
+    fn read_struct(&mut self, depth: usize) -> io::Result<u64> {
+        let mut id = 0;
+        let mut children = 0;
+        loop {
+            let kind = self.read_field_header(&mut id)?;
+            if kind == STOP {
+                return Ok(children);
+            }
+            let value = self.read_value(kind, depth)?;
+            if id == CHILDREN_FIELD {
+                children = value;
+            }
+        }
+    }
+
+    /// Returns the field's type. `id` changes from that of the previous field to this one's.
+    fn read_field_header(&mut self, id: &mut u64) -> io::Result<u8> {
+        let header = self.read_byte()?;
+        let kind = header & 0x0f;
+        match header >> 4 {
+            0 if kind == STOP => {}
+            0 => *id = self.read_varint()? / 2,
+            delta => *id = id.saturating_add(delta.into()),
+        }
+        Ok(kind)
+    }
+
+    /// Returns the value of a positive integer, and 0 for other types.
+    fn read_value(&mut self, kind: u8, depth: usize) -> io::Result<u64> {
+        match kind {
+            // The lowest bit is the sign.
+            I16 | I32 | I64 => Ok(self.read_varint()? / 2),
+            TRUE | FALSE => Ok(0),
+            BYTE => self.read_byte().map(|_| 0),
+            BINARY => {
+                let bytes = self.read_varint()?;
+                io::copy(&mut (&mut self.0).take(bytes), &mut io::sink()).map(|_| 0)
+            }
+            STRUCT if depth < MAX_DEPTH => self.read_struct(depth + 1).map(|_| 0),
+            _ => Err(io::ErrorKind::InvalidData.into()),
+        }
+    }
+
+    fn read_varint(&mut self) -> io::Result<u64> {
+        let mut value = 0u64;
+        for shift in (0..u64::BITS).step_by(7) {
+            let byte = self.read_byte()?;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok(value);
+            }
+        }
+        Err(io::ErrorKind::InvalidData.into())
+    }
+
+    fn read_byte(&mut self) -> io::Result<u8> {
+        let mut byte = [0];
+        self.0.read_exact(&mut byte)?;
+        Ok(byte[0])
+    }
+}
