@@ -29,6 +29,8 @@ const RUNS_PER_SHARD: u64 = 256;
 /// Keeps the sum over all shards far from overflowing.
 const MAX_SHARD_SAMPLES: u64 = 1 << 32;
 
+const NO_SAMPLES: &str = "it has no samples";
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct RawIndex {
     /// Whether it comes from reading this version of the shard. [`ShardIndex::is_scan`] needs this
@@ -87,7 +89,7 @@ impl RawIndex {
             false => tar::scan(files, reader, path)?,
         };
         if runs.is_empty() {
-            warnings.push("it has no samples".to_owned());
+            warnings.push(NO_SAMPLES.to_owned());
         }
         let index = Self {
             is_scan: true,
@@ -111,7 +113,7 @@ impl RawIndex {
 
     /// Parses the index file of a tar shard of `bytes`. The error is the reason to ignore it.
     pub(crate) fn from_file(json: &[u8], bytes: u64) -> Result<Self, &'static str> {
-        let Ok(ShardIndex::Raw(index)) = ShardIndex::parse(Path::new(""), json) else {
+        let Ok(ShardIndex::Raw(mut index)) = ShardIndex::parse(Path::new(""), json) else {
             return Err("damaged, or not written by `convoy data index --raw`");
         };
         // Runs that cover the whole shard can't hide a sample.
@@ -119,10 +121,12 @@ impl RawIndex {
         if index.bytes != bytes || !covers_shard {
             return Err("written for another version of the shard");
         }
-        Ok(Self {
-            is_scan: false,
-            ..index
-        })
+        if index.runs.is_empty() && !index.warnings.iter().any(|text| text == NO_SAMPLES) {
+            let warning = "its index file lists no samples; run `convoy data index --raw --force`";
+            index.warnings.push(warning.to_owned());
+        }
+        index.is_scan = false;
+        Ok(index)
     }
 
     /// The byte range and the number of samples of each run.

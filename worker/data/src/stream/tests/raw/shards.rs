@@ -186,6 +186,19 @@ fn outdated_index_file_is_ignored_or_named_and_never_misread() {
     assert_eq!(samples(), 3);
 }
 
+#[test]
+fn index_file_that_hides_a_whole_shard_is_named() {
+    let node = Node::new(sorted);
+    let shard = tar_with(&[("a.txt", "1")]);
+    let index = json!({"raw": {"is_scan": true, "bytes": shard.len(), "runs": []}});
+    node.bucket.put("odd-0.tar", shard.clone());
+    node.bucket.put("odd-1.tar", shard);
+    node.bucket
+        .put("odd-1.tar.raw.index", index.to_string().into_bytes());
+    let notes = node.open_raw(json!({"train": url("odd-*.tar")})).notes();
+    assert!(notes.concat().contains("lists no samples"), "{notes:?}");
+}
+
 proptest! {
     #[test]
     fn runs_parsed_alone_have_the_members_that_the_scan_found(
