@@ -246,7 +246,8 @@ fn find_shards(files: &Files, key: &str, location: &Path) -> Result<Vec<PathBuf>
 
 pub(crate) fn no_shards(location: &Path) -> ImagesError {
     let reason = invalid("it names no .tar or .parquet files")
-        .hint("use a pattern such as train-*.tar, or the folder that directly contains them");
+        .hint("use a pattern such as train-*.tar, or the folder that directly contains them")
+        .hint("decompress shards such as .tar.zst first");
     unusable(location, reason)
 }
 
