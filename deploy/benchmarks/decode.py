@@ -60,7 +60,9 @@ DATASETS = {
 
 def random_jpeg(dataset: Dataset) -> bytes:
     coarse = torch.rand(1, 3, dataset.height // 4, dataset.width // 4)
-    image = torch.nn.functional.interpolate(coarse, (dataset.height, dataset.width), mode="bilinear")
+    image = torch.nn.functional.interpolate(
+        coarse, (dataset.height, dataset.width), mode="bilinear"
+    )
     return bytes(encode_jpeg((255 * image[0]).to(torch.uint8), quality=85).numpy())
 
 
@@ -109,7 +111,10 @@ def measure(contender: str, processes: int, name: str, store_url: str) -> float:
     with tempfile.TemporaryDirectory() as folder:
         project = Path(folder, "project")
         project.mkdir()
-        environment = os.environ | {"AWS_ENDPOINT_URL": store_url, "CONVOY_CACHE": f"{folder}/cache"}
+        environment = os.environ | {
+            "AWS_ENDPOINT_URL": store_url,
+            "CONVOY_CACHE": f"{folder}/cache",
+        }
 
         def run(*command: str) -> str:
             return subprocess.check_output(command, cwd=project, env=environment, text=True)

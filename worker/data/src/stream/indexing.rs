@@ -134,10 +134,11 @@ impl Indexer<'_> {
                 "streaming requires the server to report the file's size and version (ETag or Last-Modified), so that changes can be detected; use a bucket"
             }
         };
-        Err(unusable(
-            &self.name(&file),
-            format!("{obstacle}, or set data.stream = false"),
-        ))
+        let reason = match self.options.kind {
+            IndexKind::Images => format!("{obstacle}, or set data.stream = false"),
+            IndexKind::Raw => format!("{obstacle}, or download the files"),
+        };
+        Err(unusable(&self.name(&file), reason))
     }
 
     /// Stores an index for each shard, trying the sources in the order given in the module docs.
