@@ -12,13 +12,14 @@ use std::num::NonZeroU32;
 
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::digest::NUMERICS_VERSION;
-use convoy_common::ids::{ShardIndex, StepIndex};
+use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::script::ScriptFingerprint;
 use convoy_data::BatchRequest;
 use convoy_engine::numerics::{NumericsClass, cpu_model};
 use convoy_engine::{Engine, EngineError, Group};
 use serde::{Deserialize, Serialize};
 
+use crate::batches::Batch;
 use crate::engine::ScriptEngine;
 use crate::interface::calls::BatchSource;
 use crate::spares::PendingChecks;
@@ -39,6 +40,13 @@ struct StoredProbe {
     canary: String,
     step: u64,
     probe: Snapshot,
+}
+
+/// The job's first batches, on which checkpoints and new members are checked. Loading one for each
+/// check would wait for the store, so that a job could not pause during an outage.
+pub(crate) struct CheckBatches {
+    training: BatchSource,
+    validation: Option<Batch>,
 }
 
 impl ScriptEngine {
@@ -65,10 +73,10 @@ impl ScriptEngine {
         self.checks.probe(source, request.step.0, request.shard.0)
     }
 
-    /// The batch of [`Self::latest_request`], unless the first batch takes its place.
+    /// The batch of [`Self::latest_request`], unless [`CheckBatches`] take its place.
     fn latest_source(&self, steps: StepIndex) -> Result<BatchSource, EngineError> {
-        match &self.first_batch {
-            Some(source) => Ok(source.clone()),
+        match &self.check_batches {
+            Some(batches) => Ok(batches.training.clone()),
             None => Ok(self.batches.load(self.latest_request(steps))?.source),
         }
     }
@@ -77,7 +85,10 @@ impl ScriptEngine {
     /// that of step 1, then that of step 0 again, which must give the same results as before.
     pub(crate) fn check_start(&mut self) -> Result<NumericsClass, EngineError> {
         if self.spec.has_decode() {
-            self.first_batch = Some(self.load_source(StepIndex(0), ShardIndex(0))?);
+            self.check_batches = Some(CheckBatches {
+                training: self.load_source(StepIndex(0), ShardIndex(0))?,
+                validation: self.first_validation_batch(EpochIndex(0))?,
+            });
         }
         let load = |step| self.load_source(StepIndex(step), ShardIndex(0));
         let (versions, results) = self.checks.check_start(load(0)?, load(1)?, load(0)?)?;
@@ -306,7 +317,10 @@ impl ScriptEngine {
         }
         let request = self.latest_request(steps);
         let source = self.latest_source(steps)?;
-        let batch = self.first_validation_batch(request.epoch)?;
+        let batch = match &self.check_batches {
+            Some(batches) => batches.validation.clone(),
+            None => self.first_validation_batch(request.epoch)?,
+        };
         let validation = batch
             .as_ref()
             .map(|batch| (&batch.source, batch.kept_samples()));

@@ -34,10 +34,11 @@ use convoy_step::state::{Accounting, StateCounts};
 use convoy_step::times::StepTimes;
 
 use crate::batches::Batches;
+use crate::checks::CheckBatches;
 use crate::exchange::Slots;
 use crate::failure;
 use crate::gradient_buckets::GradientBuckets;
-use crate::interface::calls::{self, BatchSource, Checks, Profiler, Replica};
+use crate::interface::calls::{self, Checks, Profiler, Replica};
 use crate::link::Link;
 use crate::rank_step::computed_shards;
 use crate::slot::Slot;
@@ -53,9 +54,8 @@ pub(crate) struct ScriptEngine {
     pub(crate) replica: Arc<Replica>,
     pub(crate) checks: Checks,
     pub(crate) batches: Box<dyn Batches>,
-    /// With `python.decode`, the batch on which checkpoints and new members are checked. The latest
-    /// one would make them wait for the store, and download blocks that training is done with.
-    pub(crate) first_batch: Option<BatchSource>,
+    /// Set with `python.decode`.
+    pub(crate) check_batches: Option<CheckBatches>,
     /// The total number of elements in the optimizer's parameters.
     pub(crate) trained_values: u64,
     /// The number of `training` and `requires_grad` flags.

@@ -156,7 +156,7 @@ impl ScriptEngine {
             replica,
             dataset: opened.dataset,
             batches: opened.batches,
-            first_batch: None,
+            check_batches: None,
             trained_values: sizes.iter().sum(),
             metric_names: Vec::new(),
             buckets,

@@ -69,7 +69,7 @@ impl ScriptBatches {
     ) -> Self {
         let mut probes = ProbesAhead::new(plan, spec.recompute_every_steps());
         if spec.has_decode() {
-            // See `ScriptEngine::first_batch`.
+            // See `checks::CheckBatches`.
             probes = probes.except_for_checkpoints();
         }
         Self {

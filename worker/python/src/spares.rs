@@ -83,7 +83,7 @@ impl ScriptEngine {
             // samples hangs a loader, the hang must show in the step and not in this check. The
             // probe itself runs later, in `compare_new_owners`.
             self.pending.has_new_owners = true;
-            return match self.first_batch {
+            return match self.check_batches {
                 Some(_) => Ok(()),
                 None => self.batches.start_probe(self.latest_request(step)),
             };

@@ -13,6 +13,8 @@ from torchvision.transforms.functional import pil_to_tensor, to_pil_image
 
 STRIDE = 16
 BACKGROUND = CLASSES
+# This is outside the state, so each checkpoint checks `loss` and `evaluate` on a batch.
+CALLS = {"loss": 0}
 
 
 def write_files(folder, files, rows):
@@ -93,6 +95,7 @@ def predict(model, images, targets):
 
 
 def loss(model, batch, progress):
+    CALLS["loss"] += 1
     scores, classes, boxes, predicted = predict(model, *batch)
     return cross_entropy(scores, classes) + l1_loss(predicted, boxes) / STRIDE
 
