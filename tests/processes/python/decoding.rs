@@ -104,6 +104,9 @@ fn dropped_and_broken_samples_are_counted_and_change_no_other_data_shard() {
         "{after:?}"
     );
     assert!(after.contains(&shrunk[1..]), "{after:?}");
+    // A batch that every worker has loaded at its start stands in for the empty shard.
+    let first_step = printed_batches(&job, "train-2", 0);
+    assert!(!after.is_disjoint(&first_step), "{after:?}");
     assert_eq!(summary["metrics"]["weight"], -4.75);
     assert_eq!(summary["metrics"]["mean"], 109.5);
     let counts = "5 of 80 training and 4 of 16 test samples";

@@ -28,7 +28,12 @@ impl RawSource {
     /// gets, which only an evaluation batch may lack.
     pub(crate) fn account_for_drops(&self, mut batch: Batch) -> Result<Batch, EngineError> {
         self.keep_decoded_rows(&mut batch)?;
-        if batch.kept_samples() > 0 || batch.request.split != Split::Train {
+        let is_usable = batch.kept_samples() > 0;
+        if is_usable && !self.spec.has_ranks() && batch.request == self.first_request() {
+            // The startup check loads this batch, so later steps need not download it again.
+            self.weightless_substitute.get_or_init(|| batch.clone());
+        }
+        if is_usable || batch.request.split != Split::Train {
             return Ok(batch);
         }
         let substitute = match self.spec.has_ranks() {
@@ -64,23 +69,33 @@ impl RawSource {
         let code = Code::CHANGED_TRAINING;
         self.replica
             .warn(code.as_str(), headline, vec![hint.to_owned()])?;
-        self.find_substitute(empty)
+        self.find_substitute(empty, self.candidates(empty))
     }
 
-    /// The same batch serves all steps and shards.
+    fn first_request(&self) -> BatchRequest {
+        self.plan.request(StepIndex(0), ShardIndex(0))
+    }
+
+    /// The same batch serves all steps and shards: the job's first, unless that is empty.
     fn weightless_substitute(&self) -> Result<Batch, EngineError> {
         if let Some(batch) = self.weightless_substitute.get() {
             return Ok(batch.clone());
         }
-        let batch = self.find_substitute(&self.plan.request(StepIndex(0), ShardIndex(0)))?;
+        let first = self.first_request();
+        let candidates = std::iter::once(first.clone()).chain(self.candidates(&first));
+        let batch = self.find_substitute(&first, candidates)?;
         Ok(self.weightless_substitute.get_or_init(|| batch).clone())
     }
 
-    /// The first of the [`Self::candidates`] of which `decode` keeps a sample.
-    fn find_substitute(&self, empty: &BatchRequest) -> Result<Batch, EngineError> {
+    /// The first of the `candidates` of which `decode` keeps a sample.
+    fn find_substitute(
+        &self,
+        empty: &BatchRequest,
+        candidates: impl Iterator<Item = BatchRequest>,
+    ) -> Result<Batch, EngineError> {
         let mut tried_samples = 0;
         let mut problem = None;
-        for request in self.candidates(empty) {
+        for request in candidates {
             let raw = wait_for_batch(&self.start_one(request)?)?;
             let mut batch = self.decode_to_size(raw, self.fixed_size(empty))?;
             problem = self.keep_decoded_rows(&mut batch)?.or(problem);
