@@ -98,6 +98,19 @@ def decode(sample):
     assert decoding(project, code).set(python={"ranks": has_ranks}).validate()["metrics"]
 
 
+def test_data_shard_of_one_sample_is_not_enlarged(project):
+    code = """
+def model(): return torch.nn.Linear(1, 1)
+def optimizer(model, steps): return torch.optim.SGD(model.parameters(), 0.1)
+def decode(sample): return torch.ones(1)
+def validation_decode(sample): return decode(sample)
+def evaluate(model, batch): return {"loss": model(batch).mean()}
+def loss(model, batch, progress):
+    assert len(batch) == 1
+    return model(batch).mean()"""
+    decoding(project, code).set(training={"global_batch": 4, "data_shards": 4}).validate()
+
+
 def test_unseeded_randomness_in_decode_is_refused(project):
     code = """
 def decode(sample):

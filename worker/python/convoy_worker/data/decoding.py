@@ -30,7 +30,7 @@ from convoy_worker.process.known_errors import Note
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 
-# BatchNorm can't train on a single sample.
+# BatchNorm can't train on a single sample, so drops never shrink a batch below this size.
 MIN_TRAINING_SAMPLES = 2
 # Limits the lines that one loader process adds to the worker's log.
 MAX_LOGGED_SAMPLES = 1_000
@@ -110,7 +110,9 @@ def own_functions(script: Script) -> Callable[[dict[str, Any], int, bool], Any]:
 def batch_size(request: Request, kept: int) -> int:
     if request.size is not None:
         return request.size
-    return max(kept, MIN_TRAINING_SAMPLES) if request.is_training else kept
+    if not request.is_training:
+        return kept
+    return max(kept, min(MIN_TRAINING_SAMPLES, len(request.indexes)))
 
 
 def describe_keys(keys: list[str]) -> str:
