@@ -71,10 +71,14 @@ def test_missing_member_is_shown_with_the_sample_and_its_keys(project):
     )
 
 
-def test_error_of_the_node_is_never_skipped(project):
-    code = f"def decode(sample): raise OSError({errno.EMFILE}, 'Too many open files')"
+@pytest.mark.parametrize(
+    ("kind", "arguments"),
+    [("OSError", (errno.EMFILE, "Too many open files")), ("TimeoutError", ("timed out",))],
+)
+def test_error_of_the_node_is_never_skipped(project, kind, arguments):
+    code = f"def decode(sample): raise {kind}(*{arguments})"
     error = decoding(project, code, on_broken="skip").error()
-    assert_contains(error, "the script raised OSError", "Too many open files")
+    assert_contains(error, f"the script raised {kind}", arguments[-1])
     assert "on_broken" not in error
 
 

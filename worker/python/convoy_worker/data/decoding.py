@@ -126,6 +126,6 @@ def may_blame_sample(error: Exception) -> bool:
     """
     if isinstance(error, OSError) and error.errno is not None:
         return False
-    if isinstance(error, ConvoyError | ImportError | MemoryError):
+    if isinstance(error, ConvoyError | ImportError | MemoryError | ConnectionError | TimeoutError):
         return False
     return not DEVICE_ERROR.search(str(error))
