@@ -182,7 +182,7 @@ fn long_clip_on_tar_shards_is_unchanged_by_kills_outages_and_a_pause() {
     let writer = include_str!("../../../deploy/examples/python/write_shards.py");
     job.write("write_shards.py", writer);
     let write = "import pathlib, write_shards as w; folder = pathlib.Path('data/upload')
-w.write_split(folder, 'train', 20, 200); w.write_split(folder, 'test', 1, 96)";
+w.write_split(folder, 'train', 25, 200); w.write_split(folder, 'test', 1, 96)";
     if let Some(summary) = assert_stream_survives_faults(&mut job, write, "tar") {
         assert!(summary["test_accuracy"].as_f64() > Some(0.6), "{summary:#}");
     }
@@ -199,13 +199,13 @@ fn long_detector_on_parquet_files_is_unchanged_by_kills_outages_and_a_pause() {
     let shapes = include_str!("../../../deploy/examples/python/shapes.py");
     job.write("shapes.py", shapes);
     job.write("train.toml", NUMBERS_SPEC);
-    let write = "import train; train.write_files('data/upload', 20, 250)";
+    let write = "import train; train.write_files('data/upload', 24, 250)";
     if let Some(summary) = assert_stream_survives_faults(&mut job, write, "parquet") {
         assert!(
             summary["metrics"]["iou"].as_f64() > Some(0.5),
             "{summary:#}"
         );
-        let counts = "60 of 5000 training and 4 of 250 test samples";
+        let counts = "72 of 6000 training and 4 of 250 test samples";
         job.expect("describe train-2", 0, &[counts]);
     }
 }
