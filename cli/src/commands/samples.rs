@@ -17,9 +17,9 @@ use convoy_cli::result_file;
 use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::{JobId, StepIndex};
 use convoy_common::sample_plan::SamplePlan;
-use convoy_common::skipped::SkippedSamples;
 use convoy_common::spec::JobSpec;
 use convoy_output::eprint_line;
+use convoy_proto::v1::SkippedSamples;
 use convoy_replay::inspection::SampleDescription;
 use convoy_replay::losses::ShardLosses;
 

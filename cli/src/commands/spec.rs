@@ -163,7 +163,7 @@ fn validate_decoding_script(
     let plan = SamplePlan::from_spec(spec, data.train_samples)?;
     print_verdict(arguments, spec, Some((plan, data.describe_splits(&report))));
     data.summary.iter().for_each(print_line);
-    script_check::print_report(&report);
+    script_check::print_report(spec, &report);
     Ok(ExitCode::SUCCESS)
 }
 

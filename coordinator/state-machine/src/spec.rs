@@ -53,6 +53,9 @@ pub struct StoredSpec {
     /// Only with a later `edition`.
     #[serde(default, skip_serializing_if = "is_default")]
     runs_trainer_loop: bool,
+    /// Whether it is a fork with other batches than one of its ancestors.
+    #[serde(default, skip_serializing_if = "is_default")]
+    has_batch_changes: bool,
     /// The history of an earlier job that this job continues from a bucket. It is set only in the
     /// submission; the new job then takes the history over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -89,6 +92,7 @@ impl StoredSpec {
                 (COMMAND_EPOCHS, Some(policy))
             }
         };
+        let fork = spec.fork.as_ref();
         Ok(Self {
             json: spec.to_json()?.into(),
             name: spec.name.clone(),
@@ -98,13 +102,14 @@ impl StoredSpec {
             step_timeout_s: Some(spec.elastic.step_timeout_s),
             same_hardware: spec.elastic.same_hardware,
             uploads: spec.inputs.clone(),
-            inherited_epochs: spec.fork.as_ref().map(|fork| fork.proven_epochs),
+            inherited_epochs: fork.map(|fork| fork.proven_epochs),
             slots_per_worker: Some(spec.slots_per_worker()).filter(|slots| *slots > 1),
             spares: spec.elastic.spares,
             has_bucket: spec.checkpoints.bucket.is_some(),
             command,
             edition: spec.python.as_ref().and_then(PythonSpec::later_edition),
             runs_trainer_loop: spec.runs_trainer_loop(),
+            has_batch_changes: fork.is_some_and(|fork| !fork.batch_changes.is_empty()),
             continues: None,
         })
     }
@@ -189,6 +194,11 @@ impl StoredSpec {
     #[must_use]
     pub fn runs_trainer_loop(&self) -> bool {
         self.runs_trainer_loop
+    }
+
+    #[must_use]
+    pub fn has_batch_changes(&self) -> bool {
+        self.has_batch_changes
     }
 
     #[must_use]

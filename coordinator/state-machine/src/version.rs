@@ -202,6 +202,8 @@ impl ClusterVersion {
     pub const FAILURE_DIAGNOSTICS: Self = Self(8);
     /// A script can have a `python.edition`, and a node's offer names the newest that it knows.
     pub const EDITIONS: Self = Self(8);
+    /// A fork can have other batches than its parent.
+    pub const BATCH_CHANGES: Self = Self(8);
 }
 
 impl Default for ClusterVersion {

@@ -24,6 +24,9 @@ impl Command {
                 ..
             } if limits.limits_storage() => ClusterVersion::STORAGE_LIMITS,
             Self::SubmitJob { spec, .. } if spec.edition().is_some() => ClusterVersion::EDITIONS,
+            Self::SubmitJob { spec, .. } if spec.has_batch_changes() => {
+                ClusterVersion::BATCH_CHANGES
+            }
             Self::RecordHangs { .. } => ClusterVersion::HANG_COUNTS,
             Self::FailJob {
                 diagnostic: Some(_),

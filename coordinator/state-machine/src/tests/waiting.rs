@@ -153,3 +153,15 @@ fn released_cluster_version_stores_no_edition() {
         Err(Rejection::ClusterVersionNeeded { .. })
     ));
 }
+
+#[test]
+fn released_cluster_version_stores_no_fork_with_other_batches() {
+    let mut json = serde_json::to_value(spec()).unwrap();
+    json["has_batch_changes"] = true.into();
+    let fork = serde_json::from_value(json).unwrap();
+    let submitted = Cluster::at_version(ClusterVersion(7)).apply(submission(&fork));
+    assert!(matches!(
+        submitted,
+        Err(Rejection::ClusterVersionNeeded { .. })
+    ));
+}
