@@ -191,6 +191,28 @@ def test_random_batched_map_is_kept(datasets):
     assert parts.refused_names() == []
 
 
+def flip(batch):
+    return {"number": [number * random.choice((1, -1)) for number in batch["number"]]}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_batched_map_with_few_random_outcomes_is_kept(datasets, seed):
+    random.seed(seed)
+    parts = Parts(rows(datasets, columns=["number"]).map(flip, batched=True))
+    parts.samples()
+    assert parts.refused_names() == []
+
+
+def test_trial_of_a_batched_map_takes_no_random_numbers_from_later_stages(datasets, wds):
+    data = rows(datasets, columns=["number"]).map(add_noise, batched=True)
+    (source,) = Parts(wds.DataPipeline(data, wds.map(lambda _: random.random()))).pipeline.sources
+    results = set()
+    for number in range(4):
+        random.seed(0)
+        results.add(source.decode({"number": number}))
+    assert len(results) == 1
+
+
 CHANGES = {
     "take": ("take", lambda hf: rows(hf).take(5)),
     "skip": ("skip", lambda hf: rows(hf).skip(5)),

@@ -16,7 +16,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any, cast
 
-from convoy_worker.data.contents import contents_of
+from convoy_worker.data.contents import changed_paths, contents_of
 from convoy_worker.data.pipelines.custom_stages import name_of
 from convoy_worker.data.pipelines.locations import OriginalNames
 from convoy_worker.data.pipelines.pipeline import (
@@ -42,6 +42,8 @@ MIXES = ("CyclingMultiSources", "RandomlyCyclingMultiSources")
 SETTINGS = ("features", "fn_kwargs", "input_columns", "remove_columns", "column_names")
 # A batched map is tried on batches of these sizes, from the first samples of each process.
 TRIED_BATCH_SIZES = (2, 4, 8, 16)
+# A random flip differs in the same way in all these runs with a chance of at most 2^-47.
+CONFIRMING_RUNS = 24
 
 WHOLE_DATASET_CURE = "or load the dataset without streaming=True"
 
@@ -162,6 +164,7 @@ class StreamedDataset:
         for source, branch in zip(pipeline.sources, self.branches, strict=True):
             decoder = Decoder(dataset, branch, findings)
             source.stages.append(Stage(decoder.name, decoder.run))
+            source.check = decoder.check_batched_maps
         return pipeline
 
     def read_node(self, node: Any) -> Pipeline:
@@ -289,38 +292,33 @@ class Decoder:
         )
         batched = [describe_map(node) for node in branch.nodes if getattr(node, "batched", False)]
         self.name = list_names(batched) or "map"
-        # The samples on which batched maps are tried, until that is done.
-        self.first_samples: list[dict[str, Any]] | None = [] if batched else None
+        # The sizes that are still to be tried, and the samples for that.
+        self.batch_sizes = list(TRIED_BATCH_SIZES) if batched else []
+        self.first_samples: list[dict[str, Any]] = []
 
     def run(self, samples: Iterator[dict[str, Any]]) -> list[Any]:
         (raw,) = samples
         results = self.decode([raw])
-        if self.first_samples is not None and raw not in self.first_samples:
+        if self.batch_sizes and raw not in self.first_samples:
             self.first_samples.append(raw)
-            if len(self.first_samples) in TRIED_BATCH_SIZES:
-                self.try_batch(self.first_samples)
-            if len(self.first_samples) == TRIED_BATCH_SIZES[-1]:
-                self.first_samples = None
         return results
 
     def decode(self, samples: list[dict[str, Any]]) -> list[Any]:
         self.leaf.samples = samples
         return list(self.dataset)
 
-    def try_batch(self, samples: list[dict[str, Any]]) -> None:
+    def check_batched_maps(self) -> None:
         """Reports if a batched map gives other results for several samples than for each alone."""
+        if not self.batch_sizes or len(self.first_samples) < self.batch_sizes[0]:
+            return
+        del self.batch_sizes[0]
         differs = False
-        # This draws random numbers, but the next sample gets a seed of its own.
+        # An error in a sample is reported when that sample is decoded alone.
         with contextlib.suppress(Exception):
-            alone, again = (
-                contents_of([result for raw in samples for result in self.decode([raw])])
-                for _ in range(2)
-            )
-            together = contents_of(self.decode(samples))
-            # What differs between two runs is random, and can't be compared.
-            is_comparable = alone["batch"] == again["batch"]
-            steady = [path for path in alone if is_comparable and alone[path] == again.get(path)]
-            differs = any(alone[path] != together.get(path) for path in steady)
+            differs = self.depends_on_batch(self.first_samples)
+        if differs or not self.batch_sizes:
+            self.batch_sizes = []
+            self.first_samples = []
         if differs:
             self.findings.report(
                 Change(
@@ -330,6 +328,21 @@ class Decoder:
                     "pad to a fixed length, or move what combines samples into collate_fn",
                 )
             )
+
+    def depends_on_batch(self, samples: list[dict[str, Any]]) -> bool:
+        """Whether a value differs in the same way in each run, which a random one doesn't."""
+        suspects: set[tuple[str, str | None, str | None]] | None = None
+        for _ in range(CONFIRMING_RUNS):
+            alone = contents_of([result for raw in samples for result in self.decode([raw])])
+            together = contents_of(self.decode(samples))
+            differences = {
+                (path, alone.get(path), together.get(path))
+                for path in changed_paths(alone, together)
+            }
+            suspects = differences if suspects is None else suspects & differences
+            if not suspects:
+                return False
+        return True
 
 
 def with_fixed_schema(features: Any) -> Any:

@@ -48,10 +48,14 @@ class Source:
     stages: list[Stage]
     # Its share of the samples, in a mix.
     weight: float = 1.0
+    # Runs after the last stage, since it may draw random numbers, and does so only in some calls.
+    check: Callable[[], None] = lambda: None
 
     def decode(self, sample: Any) -> Any:
         """None if a stage drops the sample."""
-        return run_stages(self.stages, sample)
+        result = run_stages(self.stages, sample)
+        self.check()
+        return result
 
 
 @dataclasses.dataclass
