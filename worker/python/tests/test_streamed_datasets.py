@@ -250,6 +250,7 @@ def from_lines(datasets):
 ERRORS = {
     "add_column_fn.* position": lambda hf: rows(hf).add_column("more", list(range(SAMPLES))),
     "stage batch..": lambda hf: rows(hf).batch(4),
+    "has the stage batch": lambda hf: rows(hf).with_format("torch").batch(4),
     "fetch.* asynchronous": lambda hf: rows(hf).map(fetch),
     "makes several samples": lambda hf: rows(hf, columns=["number"]).map(
         lambda batch: {"number": batch["number"] * 2}, batched=True

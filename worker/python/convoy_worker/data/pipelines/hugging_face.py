@@ -38,8 +38,18 @@ SHUFFLES = ("BufferShuffled", "InterleavedShards")
 MAPS = ("Mapped", "Filtered")
 KEPT = (*MAPS, "Formatted", "RebatchedArrow", "SelectColumns")
 MIXES = ("CyclingMultiSources", "RandomlyCyclingMultiSources")
+# The functions that `batch()` maps, which depend on its arguments and on the format.
+BATCH_FUNCTIONS = ("batch_fn", "batch_arrow_table", "batch_accumulate_arrow_table_by_columns")
 # The attributes that say what a node does to a sample.
-SETTINGS = ("features", "fn_kwargs", "input_columns", "remove_columns", "column_names")
+SETTINGS = (
+    "batched",
+    "column_names",
+    "features",
+    "fn_kwargs",
+    "formatting",
+    "input_columns",
+    "remove_columns",
+)
 # A batched map is tried on batches of these sizes, from the first samples of each process.
 TRIED_BATCH_SIZES = (2, 4, 8, 16)
 # A random flip differs in the same way in all these runs with a chance of at most 2^-47.
@@ -66,7 +76,8 @@ class Leaf:
         self.node.kwargs = {}
         kind = type(self.builder).__name__
         bases = [base.__name__ for base in type(self.builder).__mro__]
-        if "Parquet" in bases:
+        # A subclass may read the files in its own way.
+        if getattr(function, "__qualname__", "") == "Parquet._generate_tables":
             files = node.kwargs["files"]
             self.node.generate_tables_fn = self.tables
             self.schema = self.builder.info.features.arrow_schema
@@ -217,9 +228,7 @@ class StreamedDataset:
     def check_map(self, node: Any) -> None:
         function = user_function(node)
         name = describe_map(node)
-        if name_of(function) == "batch_fn" or vars(node).get(
-            "is_batch_accumulate_arrow_table_function"
-        ):
+        if name_of(function) in BATCH_FUNCTIONS:
             raise Unsupported(
                 "the streamed dataset has the stage batch(), but Convoy forms the batches",
                 hint="remove it, and set the loader's batch_size",
