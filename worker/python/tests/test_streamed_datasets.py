@@ -148,6 +148,12 @@ def test_shuffled_concatenation_is_one_source(datasets):
     assert len(source.files) == 8
 
 
+def test_function_is_searched_for_generators_once_however_many_files_use_it(datasets):
+    halves = [rows(datasets, name).map(add_pixels) for name in "ab"]
+    data = datasets.concatenate_datasets(halves).shuffle(seed=1).map(add_lengths, batched=True)
+    assert Parts(data).findings.objects == [add_pixels, add_lengths]
+
+
 def test_split_by_node_is_left_to_convoy(datasets):
     from datasets.distributed import split_dataset_by_node
 

@@ -246,7 +246,11 @@ class StreamedDataset:
             )
         if kind_of(node) == "Filtered":
             self.findings.filters.append(name)
-        self.findings.objects += [function, node.fn_kwargs]
+        # A shuffled concatenation has these for each file, but the search for random generators
+        # visits only the first entries of a list.
+        for value in (function, *node.fn_kwargs.values()):
+            if not any(value is known for known in self.findings.objects):
+                self.findings.objects.append(value)
 
     def read_mix(self, node: Any) -> Pipeline:
         name = "interleave_datasets"
