@@ -208,7 +208,51 @@ def every_other(urls):
     return itertools.islice(urls, 0, None, 2)
 
 
+SEEN = set()
+NUMBERS = itertools.count()
+
+
+def unique(samples):
+    for sample in samples:
+        if sample["txt"] not in SEEN:
+            SEEN.add(sample["txt"])
+            yield sample
+
+
+def with_previous(samples, previous=None):
+    for sample in samples:
+        yield sample | {"negative": previous}
+        previous = sample["txt"]
+
+
+def with_number(samples):
+    for sample in samples:
+        yield sample | {"number": next(NUMBERS)}
+
+
+def shuffle_and_map(samples):
+    from webdataset.filters import _shuffle
+
+    return _shuffle(map(len, samples))
+
+
+class Jigsaw:
+    def __call__(self, samples):
+        return map(self._shuffle, samples)
+
+
+def read_texts(urls):
+    from webdataset.tariterators import group_by_keys, tar_file_expander, url_opener
+
+    return group_by_keys(tar_file_expander(url_opener(urls), select_files=lambda it: "txt" in it))
+
+
 CHANGES = {
+    "unique": lambda wds: shards(wds).compose(unique),
+    "with_previous": lambda wds: shards(wds).compose(with_previous),
+    "with_number": lambda wds: shards(wds).compose(with_number),
+    "shuffle_and_map": lambda wds: shards(wds).compose(shuffle_and_map),
+    "Jigsaw": lambda wds: shards(wds).compose(Jigsaw()),
     "slice": lambda wds: shards(wds).slice(10),
     "mcached": lambda wds: shards(wds).mcached(),
     "number_samples": lambda wds: shards(wds).compose(number_samples),
@@ -248,6 +292,7 @@ ERRORS = {
     "weights .1.0, 0.0.": lambda wds: wds.RandomMix([pairs(wds)] * 2, [1, 0]),
     "sets rename_files": lambda wds: shards(wds, rename_files=str.lower),
     "no stage that reads": lambda wds: wds.DataPipeline(wds.SimpleShardList(write_shards())),
+    "that reads its": lambda wds: wds.DataPipeline(wds.SimpleShardList("a.tar"), read_texts),
     "over a Counter.*define decode": lambda wds: wds.DataPipeline(Counter(), wds.batched(2)),
     "over a Doubled": with_own_iteration,
 }
