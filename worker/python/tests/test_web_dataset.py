@@ -64,6 +64,11 @@ PIPELINES = {
     "select_files": lambda wds: shards(wds, select_files=lambda name: not name.endswith("png")),
     "own stage": lambda wds: shards(wds).compose(functools.partial(add_length, key="txt")),
     "own filter": lambda wds: shards(wds).compose(wds.pipelinefilter(add_length)("txt")),
+    "partial": lambda wds: wds.DataPipeline(
+        wds.SimpleShardList(write_shards()),
+        functools.partial(wds.tarfile_samples, select_files=lambda name: "png" not in name),
+        functools.partial(wds.map.f, f=lambda sample: sorted(set(sample) - {"__local_path__"})),
+    ),
     "batched": lambda wds: pairs(wds).batched(5),
     "batched dicts": lambda wds: shards(wds).decode("rgb8").batched(5, default_collate),
     "listed": lambda wds: pairs(wds).batched(5, collation_fn=None),
@@ -144,9 +149,16 @@ def test_handler_that_continues_drops_the_sample(wds):
 @pytest.mark.parametrize("handler", ["reraise_exception", "ignore_and_stop"])
 def test_other_handlers_make_the_sample_a_broken_one(wds, handler):
     data = wds.WebDataset(write_shards(members=with_a_broken_image), shardshuffle=False)
-    # Older versions don't wrap the error of Pillow.
-    with pytest.raises(getattr(wds, "DecodingError", OSError)):
+    with pytest.raises(OSError, match="cannot identify image"):
         Parts(data.decode("pil", handler=getattr(wds, handler))).samples()
+
+
+def test_handler_does_not_drop_a_sample_for_an_error_of_the_node(wds):
+    def exhaust_memory(_key, _content):
+        raise MemoryError
+
+    with pytest.raises(MemoryError):
+        Parts(shards(wds).decode(exhaust_memory, handler=wds.ignore_and_continue)).samples()
 
 
 def test_each_source_of_a_mix_keeps_its_stages_and_its_share(wds):

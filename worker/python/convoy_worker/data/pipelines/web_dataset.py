@@ -4,6 +4,7 @@ Such a pipeline is a list. It begins with a list of shards, stages that order an
 stages that read them. Or it begins with another dataset, or with a loader.
 """
 
+import functools
 import inspect
 import math
 import os
@@ -11,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from convoy_worker.data.decoding import may_blame_sample
 from convoy_worker.data.pipelines import custom_stages
 from convoy_worker.data.pipelines.custom_stages import function_of, name_of
 from convoy_worker.data.pipelines.locations import OriginalNames
@@ -89,13 +91,24 @@ def is_resampled(shard_list: Any) -> bool:
     return type(shard_list).__name__.startswith("ResampledShards") and is_shard_list(shard_list)
 
 
-def arguments_of(stage: Any) -> dict[str, Any]:
-    """The arguments of one of the library's stages, with their defaults."""
-    if not hasattr(stage, "kw"):
-        return {}
-    bound = inspect.signature(stage.f).bind(None, *stage.args, **stage.kw)
+def bind(stage: Any) -> inspect.BoundArguments | None:
+    """The arguments of one of the library's functions, with their defaults. Its input is None."""
+    if isinstance(stage, functools.partial):
+        keywords = stage.keywords
+    elif hasattr(stage, "kw"):
+        keywords = stage.kw
+    elif inspect.isfunction(stage):
+        return bind(functools.partial(stage))
+    else:
+        return None
+    bound = inspect.signature(function_of(stage)).bind(None, *stage.args, **keywords)
     bound.apply_defaults()
-    return bound.arguments
+    return bound
+
+
+def arguments_of(stage: Any) -> dict[str, Any]:
+    bound = bind(stage) if library_name(stage) else None
+    return bound.arguments if bound else {}
 
 
 class WebDatasets:
@@ -346,15 +359,22 @@ def is_shuffle(stage: Any) -> bool:
 
 def failing_instead_of_stopping(stage: Any) -> Any:
     """A handler that returns False ends the library's epoch. The sample then counts as broken."""
-    bound = inspect.signature(stage.f).bind(None, *stage.args, **stage.kw)
-    handler = bound.arguments.get("handler")
-    if handler is None:
+    bound = bind(stage)
+    if bound is None or "handler" not in bound.arguments:
         return stage
+    handler = bound.arguments["handler"]
 
     def handle(error: Exception) -> bool:
-        if not handler(error):
-            raise error
+        # This wrapper of the library has no message, and hides errors of the node.
+        is_wrapped = type(error).__name__ == "DecodingError"
+        cause = error.__cause__ if is_wrapped and isinstance(error.__cause__, Exception) else error
+        reraises = name_of(handler) == "reraise_exception"
+        if reraises or not may_blame_sample(cause) or not handler(error):
+            raise cause
         return True
 
     bound.arguments["handler"] = handle
-    return type(stage)(stage.f, *bound.args[1:], **bound.kwargs)
+    function = function_of(stage)
+    _, *arguments = bound.args
+    keywords = bound.kwargs
+    return lambda items: function(items, *arguments, **keywords)
