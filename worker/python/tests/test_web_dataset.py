@@ -190,6 +190,9 @@ LENGTHS = {
     "in each worker": lambda wds: in_workers(wds, pairs(wds).batched(4).with_epoch(5)),
     "of the loader": lambda wds: in_workers(wds, pairs(wds).batched(4)).with_epoch(5),
     "resampled": lambda wds: pairs(wds, resampled=True).with_epoch(100),
+    "some shards": lambda wds: wds.DataPipeline(
+        wds.SimpleShardList(write_shards()), wds.resampled(6), wds.tarfile_to_samples()
+    ),
     "slice": lambda wds: pairs(wds, resampled=True).batched(4).slice(3),
 }
 

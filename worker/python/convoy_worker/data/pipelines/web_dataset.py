@@ -116,6 +116,8 @@ class WebDatasets:
         self.findings = findings
         self.take_apart = take_apart
         self.workers = workers
+        # The mean number of samples in a shard, once the list of shards has been read.
+        self.shard_length = 0.0
 
     def read(self, dataset: Any) -> Pipeline:
         self.findings.check_version(versions.WEBDATASET)
@@ -177,11 +179,10 @@ class WebDatasets:
             findings.notes.append(
                 "Convoy runs no pipe: command, and downloads the shards with its own credentials"
             )
-        length: float = findings.count_next_source()
+        pipeline = Pipeline([Source(files, [])], findings.count_next_source())
+        self.shard_length = pipeline.length / max(len(files), 1)
         if is_resampled(shard_list):
-            self.note_resampling()
-            shards = getattr(shard_list, "nshards", sys.maxsize)
-            length = math.inf if shards == sys.maxsize else length * shards / len(files)
+            self.resample(pipeline, getattr(shard_list, "nshards", sys.maxsize))
         elif not is_instance(shard_list, "SimpleShardList"):
             findings.add_change(
                 name,
@@ -196,9 +197,10 @@ class WebDatasets:
                 f"{name} has weights or repeated shards, but each pass reads each shard once",
                 "make a dataset for each weight, and join them with wds.RandomMix",
             )
-        return Pipeline([Source(files, [])], length)
+        return pipeline
 
-    def note_resampling(self) -> None:
+    def resample(self, pipeline: Pipeline, shards: int) -> None:
+        pipeline.length = math.inf if shards == sys.maxsize else shards * self.shard_length
         self.findings.shuffles = True
         self.findings.notes.append(
             "the pipeline draws shards with replacement, but Convoy takes each sample once per pass"
@@ -207,8 +209,7 @@ class WebDatasets:
     def skip_shard_stage(self, pipeline: Pipeline, stage: Any) -> None:
         name = library_name(stage)
         if name == "resampled":
-            self.note_resampling()
-            pipeline.length = math.inf
+            self.resample(pipeline, arguments_of(stage).get("n", sys.maxsize))
         elif self.skip_ordering_stage(pipeline, stage):
             pass
         elif name or not self.skip_own_splitter(pipeline, stage):
