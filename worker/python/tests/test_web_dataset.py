@@ -340,6 +340,13 @@ def test_validation_copy_yields_all_samples_in_one_order_on_any_rank(wds, resamp
         ("https://huggingface.co/datasets/o/n/resolve/main/a.tar", "hf://datasets/o/n@main/a.tar"),
         ("pipe:aws s3 cp s3://bucket/a.tar - | decrypt", None),
         ("pipe:aws --endpoint-url=https://example.com s3 cp s3://bucket/a.tar -", None),
+        (
+            "pipe:curl https://huggingface.co/datasets/o/n/resolve/main/a.tar?download=true "
+            '-H "Authorization: Bearer $(cat token)"',
+            "hf://datasets/o/n@main/a.tar",
+        ),
+        ("pipe:curl https://example.com/a.tar?key=$KEY", None),
+        ("pipe:cat ~/a.tar", None),
         ("pipe:ssh host cat a.tar", None),
         ("pipe:", None),
         ("ais://bucket/a.tar", None),

@@ -5,9 +5,11 @@ import re
 import shlex
 
 URL = re.compile(r"(s3|gs|hf|https?)://.*")
-HUB_URL = re.compile(r"https://huggingface\.co/datasets/([^/]+/[^/]+)/resolve/([^/]+)/([^?]+)")
+HUB_URL = re.compile(
+    r"https://huggingface\.co/datasets/([^/]+/[^/]+)/resolve/([^/]+)/([^?]+)(?:\?download=true)?"
+)
 # The programs with which a `pipe:` of `webdataset` only downloads a file.
-DOWNLOADERS = ("aws", "curl", "gcloud", "gsutil", "s3cmd", "s5cmd", "wget")
+DOWNLOADERS = ("aws", "cat", "curl", "gcloud", "gsutil", "s3cmd", "s5cmd", "wget")
 
 
 def location_of(file: str) -> str | None:
@@ -30,12 +32,13 @@ def location_in_command(command: str) -> str | None:
     except ValueError:
         return None
     # With another endpoint, the URL names a file on another server.
-    if re.search(r"[|;`]|&&|\$\(|--endpoint|--host", command):
+    if re.search(r"[|;`]|&&|--endpoint|--host", command):
         return None
-    if program == "cat" and len(arguments) == 1:
-        return location_of(arguments[0])
-    urls = [argument for argument in arguments if URL.fullmatch(argument)]
-    return location_of(urls[0]) if program in DOWNLOADERS and len(urls) == 1 else None
+    files = arguments if program == "cat" else list(filter(URL.fullmatch, arguments))
+    if program not in DOWNLOADERS or len(files) != 1:
+        return None
+    # The shell would replace a variable, which may hold a secret, or the home folder.
+    return None if "$" in files[0] or files[0].startswith("~") else location_of(files[0])
 
 
 def patterns_for(files: list[str]) -> list[str] | None:
