@@ -329,6 +329,13 @@ def test_validation_copy_yields_all_samples_in_one_order_on_any_rank(wds, resamp
     assert sorted(first) == [[f"{number:04}"] for number in range(SAMPLES)]
 
 
+def test_validation_copy_ignores_a_seed_from_the_clock(wds):
+    # With seed=True, the library takes the time.
+    lists = [wds.SimpleShardList("a-{0..9}.tar", seed) for seed in (1.5, 2.5)]
+    first, second = (list(with_fixed_order(wds.DataPipeline(shards))) for shards in lists)
+    assert first == second
+
+
 @pytest.mark.parametrize(
     ("file", "location"),
     [

@@ -16,6 +16,7 @@ from torch.utils.data import DataLoader
 from convoy_worker.data.pipelines.web_dataset import (
     NODE_SPLITTERS,
     arguments_of,
+    is_instance,
     is_pipeline,
     is_resampled,
     is_shuffle,
@@ -33,7 +34,7 @@ def with_fixed_order(
     is returned as it is. `adjust_loader` copies a DataLoader.
     """
     convert = functools.partial(with_fixed_order, by_rank=by_rank, adjust_loader=adjust_loader)
-    if is_resampled(data):
+    if is_resampled(data) or (is_instance(data, "SimpleShardList") and data.seed is not None):
         return sys.modules["webdataset"].SimpleShardList(data.urls, seed=0)
     if issubclass(type(data), DataLoader) and is_pipeline(data.dataset):
         loader = adjust_loader(data)
