@@ -348,10 +348,10 @@ def test_validation_copy_ignores_a_seed_from_the_clock(wds):
         ("pipe:aws s3 cp s3://bucket/a.tar - | decrypt", None),
         ("pipe:aws --endpoint-url=https://example.com s3 cp s3://bucket/a.tar -", None),
         (
-            "pipe:curl https://huggingface.co/datasets/o/n/resolve/main/a.tar?download=true "
-            '-H "Authorization: Bearer $(cat token)"',
+            "https://huggingface.co/datasets/o/n/resolve/main/a.tar?download=true",
             "hf://datasets/o/n@main/a.tar",
         ),
+        ('pipe:curl https://example.com/a -H "Key: $(cat key)"', "https://example.com/a"),
         ("pipe:curl https://example.com/a.tar?key=$KEY", None),
         ("pipe:cat ~/a.tar", None),
         ("pipe:ssh host cat a.tar", None),
