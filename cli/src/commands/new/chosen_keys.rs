@@ -8,6 +8,7 @@ use convoy_cli::failure::emit;
 use convoy_cli::formatting::printable;
 use convoy_cli::settings::Setting;
 use convoy_common::diagnostic::Diagnostic;
+use convoy_common::redaction::redacted;
 
 use super::data_keys::to_toml;
 
@@ -122,7 +123,7 @@ impl ChosenKeys {
         // The number of data shards mostly follows from `--workers`.
         let keys = KEYS.iter().filter(|(key, _)| *key != DATA_SHARDS);
         let settings = keys.filter_map(|(key, _)| Some(format!("{key} = {}", self.get(key)?)));
-        let settings = Vec::from_iter(settings).join(", ");
+        let settings = without_secrets(&Vec::from_iter(settings).join(", "));
         if !settings.is_empty() {
             let note = format!("to follow the script, Convoy sets {settings}");
             emit(&Diagnostic::note(printable(&note)));
@@ -162,4 +163,22 @@ impl ChosenKeys {
 /// The data stays the same however the script is run.
 fn is_data_key(key: &str) -> bool {
     key == DECODE || key.starts_with("data.")
+}
+
+/// Redacts the URLs in TOML text, each of whose strings may list several.
+fn without_secrets(toml: &str) -> String {
+    let redact_list = |list: &str| Vec::from_iter(list.split("::").map(redacted)).join("::");
+    Vec::from_iter(toml.split('"').map(redact_list)).join("\"")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::without_secrets;
+
+    #[test]
+    fn printed_keys_show_no_password_or_signature() {
+        let keys = r#"train = "https://me:secret@a/1.tar::https://a/2.tar?secret", epochs = 3"#;
+        let expected = r#"train = "https://a/1.tar::https://a/2.tar", epochs = 3"#;
+        assert_eq!(without_secrets(keys), expected);
+    }
 }
