@@ -116,6 +116,8 @@ DATASETS = {
     ),
     "columns=": lambda hf: rows(hf, columns=["label", "image"]),
     "filters=": lambda hf: rows(hf, columns=["label"], filters=[("number", ">", 9)]),
+    "filters= with nulls": lambda hf: rows(hf, filters=[("text", "in", ["word "])]),
+    "filters= of text": lambda hf: rows(hf, filters=[("text", ">", "word ")]),
     "features=": with_other_features,
     "rare types": with_rare_types,
     "concatenation": lambda hf: hf.concatenate_datasets([rows(hf, "a"), rows(hf, "b", 100)]),
@@ -149,9 +151,9 @@ def test_shuffled_concatenation_is_one_source(datasets):
 
 
 def test_function_is_searched_for_generators_once_however_many_files_use_it(datasets):
-    halves = [rows(datasets, name).map(add_pixels) for name in "ab"]
+    halves = [rows(datasets, name).filter(bool) for name in "ab"]
     data = datasets.concatenate_datasets(halves).shuffle(seed=1).map(add_lengths, batched=True)
-    assert Parts(data).findings.objects == [add_pixels, add_lengths]
+    assert Parts(data).findings.objects == [bool, add_lengths]
 
 
 def test_split_by_node_is_left_to_convoy(datasets):

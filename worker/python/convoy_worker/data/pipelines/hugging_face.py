@@ -104,7 +104,7 @@ class Leaf:
         if isinstance(condition, list):
             condition = pyarrow.parquet.filters_to_expression(condition)
         for index, row in enumerate(self.samples):
-            if condition is not None and not pyarrow.Table.from_pylist([row]).filter(condition):
+            if condition is not None and not self.with_all_columns(row).filter(condition):
                 continue
             try:
                 table = pyarrow.Table.from_pylist([row], self.schema)
@@ -113,6 +113,18 @@ class Leaf:
                 table = pyarrow.table({name: [row.get(name)] for name in self.schema.names})
                 table = self.builder._cast_table(table)
             yield index, table
+
+    def with_all_columns(self, row: dict[str, Any]) -> Any:
+        """A table for `filters`, which may use columns that the dataset leaves out."""
+        import pyarrow
+
+        # A missing value does not show its type.
+        nulls = {
+            field.name: pyarrow.nulls(1, field.type)
+            for field in self.schema
+            if row.get(field.name) is None
+        }
+        return pyarrow.table({name: [value] for name, value in row.items()} | nulls)
 
     def examples(self) -> Iterator[tuple[Any, Any]]:
         # Raw samples have extensions in lower case, but this library keeps their case.
