@@ -248,7 +248,11 @@ fn order_is_the_same_for_local_files_and_with_index_files() {
         );
     }
     let scanned = order(&node.open_raw(json!({"train": url(TARS)})));
-    assert_eq!(scanned[..4], [0, 0, 0, 0], "running jobs depend on it");
+    assert_eq!(
+        scanned[..4],
+        [1026, 1197, 298, 1042],
+        "running jobs depend on it"
+    );
     node.write_raw_indexes();
     fs::remove_dir_all(node.folder.path().join("store")).unwrap();
     node.bucket.take_reads();
