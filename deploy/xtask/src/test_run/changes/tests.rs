@@ -97,7 +97,7 @@ fn process_test_selects_the_areas_of_its_module() {
     );
     let parent = areas_of("tests/processes/python.rs");
     assert!(parent.contains(&Area::Scripts) && parent.contains(&Area::Trainers));
-    assert!(!parent.contains(&Area::Data));
+    assert!(!parent.contains(&Area::Launch));
 }
 
 #[test]
