@@ -11,6 +11,7 @@ import io
 import itertools
 import multiprocessing
 import os
+import pickle
 import random
 import select
 import signal
@@ -21,6 +22,7 @@ import threading
 import types
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from unittest import mock
 
 import numpy as np
@@ -30,6 +32,7 @@ from convoy_worker.data import contents, mutations, open_files, sample_check
 from convoy_worker.data.datasets import Datasets
 from convoy_worker.data.fork_hazards import warn_of_fork_hazards
 from convoy_worker.data.loading import Loader, Request
+from convoy_worker.data.raw_file import RawFile, RawSample
 from convoy_worker.process import pins
 from convoy_worker.process.errors import NodeError, ScriptError
 from convoy_worker.process.memfd import memfd_create
@@ -87,6 +90,7 @@ def load(
     dataset = Samples(data, read)
     script = types.SimpleNamespace(
         has_data=False,
+        has_decode=False,
         has_sampler=False,
         bound={"collate": collate},
         call=lambda name: wrap(dataset),
@@ -110,6 +114,44 @@ def load(
         batches.append(loader.submit(Request(is_training, epoch, indexes, keys=keys))())
     assert loaders or dataset.epochs_set == [0, 1, 2], dataset.epochs_set
     return [sample for batch in batches for sample in batch], warnings
+
+
+def decode_batches(decode):
+    """Decodes four batches of one raw sample each, and returns the warnings."""
+    warnings = []
+    script = types.SimpleNamespace(
+        path=Path("train.py"),
+        has_decode=True,
+        stream_samples=(SAMPLES, 0),
+        decode_sample=None,
+        data={},
+        bound={"collate": list, "decode": decode},
+        call=lambda name: None,
+    )
+    seeder = Seeder(0)
+    seeder.find_generators(Attributes({}))
+    check = sample_check.SampleCheck(
+        Datasets(script, seeder),
+        [],
+        sample_check.Rules(is_bitwise=True, keeps_comparing=True),
+        lambda code, headline, *hints: warnings.append(headline),
+    )
+    for index in range(4):
+        file = memfd_create("raw")
+        size = os.write(file, pickle.dumps({"number": index}))
+        raw = RawFile(file, [RawSample(index, 0, 0, "a.tar", size)])
+        check.load(Request(is_training=True, epoch=0, indexes=[index], raw=raw))
+    return warnings
+
+
+def test_decode_that_counts_its_samples_is_refused():
+    calls = itertools.count()
+    with pytest.raises(ScriptError, match="must not count or remember samples"):
+        decode_batches(lambda sample: sample["number"] + next(calls))
+
+
+def test_decode_may_draw_random_numbers_and_change_its_sample():
+    assert decode_batches(lambda sample: sample.pop("number") + random.random()) == []
 
 
 def assert_refused(data, read, phrase="reading them changes dataset.data", **options):

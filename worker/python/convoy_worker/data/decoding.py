@@ -43,12 +43,14 @@ class Decoder:
         self.seeder = seeder
         self.decode_sample = script.decode_sample or own_functions(script)
         self.skips_broken = script.data.get("on_broken") == "skip"
-        self.broken_count = 0
+        # Checks decode some samples again, and so does every pass.
+        self.logged_names: set[str] = set()
 
     def decode(self, request: Request) -> tuple[list[Any], KeptRows]:
         """The samples for `collate`, and the position of each in the request."""
         assert request.raw
         split = "training" if request.is_training else "validation"
+        purpose = f"decode variant {request.variant}" if request.variant else "decode"
         decoded: dict[int, Any] = {}
         problem = None
         previous = convoy_native.set_activity("")
@@ -56,7 +58,7 @@ class Decoder:
             for row, (sample, contents) in enumerate(request.raw.read()):
                 subject = f"{split} sample {sample.index} ({sample.name})"
                 convoy_native.set_activity(f"decoding {subject}")
-                self.seeder.seed("decode", request.is_training, sample.pass_index, sample.index)
+                self.seeder.seed(purpose, request.is_training, sample.pass_index, sample.index)
                 # `decode` may remove entries.
                 keys = list(contents)
                 try:
@@ -86,12 +88,14 @@ class Decoder:
         """Logs a sample that `decode` has failed on, and returns its description."""
         parts = [sample.name, type(error).__name__, " ".join(str(error).split()), cause]
         problem = truncate(": ".join(filter(None, parts)), MAX_SAMPLE_BYTES)
-        self.broken_count += 1
-        if self.broken_count == 1:
+        if sample.name in self.logged_names or len(self.logged_names) == MAX_LOGGED_SAMPLES:
+            return problem
+        self.logged_names.add(sample.name)
+        if len(self.logged_names) == 1:
             self.script.warn(
                 Code.INVALID_DATA, f"skipping samples that can't be decoded, such as {problem}"
             )
-        elif self.broken_count <= MAX_LOGGED_SAMPLES:
+        else:
             os.write(2, f"skipping a sample that can't be decoded: {problem}\n".encode())
         return problem
 

@@ -144,6 +144,9 @@ class Search:
 
     def find(self, request: Request) -> Mutations:
         """`request` must have been read before, so that any caches already hold its samples."""
+        if request.raw:
+            # There is no dataset, and each read gets new copies of the samples.
+            return Mutations([], accumulate=False)
         # Inspecting a dataset's objects may raise any exception.
         with contextlib.suppress(Exception):
             return self.read_and_watch(request)

@@ -43,11 +43,14 @@ INITIAL_CREDIT_S = 0.25
 # when it takes over.
 MAX_CREDITED_GAP_S = 2.0
 MAX_REFERENCES = 64
+# A reference to a batch of raw samples keeps all their bytes in memory.
+MAX_RAW_REFERENCES = 1
 
 IN_PLACE_CURE = (
     "if __getitem__ or the collate function changes stored data in place, copy the data first with "
     "clone(), copy() or copy.deepcopy()"
 )
+DECODE_CURE = "code that decodes, filters or collates must not count or remember samples"
 OPT_OUT_CURE = "to make this only a warning, set checks.recompute_every_steps = 0"
 
 
@@ -98,9 +101,6 @@ class SampleCheck:
 
     def load(self, request: Request) -> Any:
         """Loads a batch like `Datasets.load`, after running a comparison if one is due."""
-        if request.raw:
-            # Each load gets new copies of raw samples, so changes to them can't accumulate.
-            return self.datasets.load(request)
         now = time.monotonic()
         self.credit_s += TIME_SHARE * min(now - self.latest_load, MAX_CREDITED_GAP_S)
         self.latest_load = now
@@ -147,8 +147,9 @@ class SampleCheck:
                 cause = f"the first read worked, but {describe_fault(request, paths)}"
                 raise classify(error, Note(cause, [IN_PLACE_CURE])) from None
             raise
-        if len(split.references) == MAX_REFERENCES:
-            del split.references[self.generator.randrange(MAX_REFERENCES)]
+        max_references = MAX_RAW_REFERENCES if request.raw else MAX_REFERENCES
+        if len(split.references) == max_references:
+            del split.references[self.generator.randrange(max_references)]
         split.references.append(Reference(request, contents_of(batch)))
         return batch
 
@@ -181,7 +182,9 @@ class SampleCheck:
         """
         mutations = self.search.find(request)
         fault = describe_fault(request, mutations.paths)
-        if mutations.accumulate:
+        if request.raw:
+            cures = [DECODE_CURE, RANDOMNESS_CURE]
+        elif mutations.accumulate:
             cures = [IN_PLACE_CURE, DATASET_CURE]
         else:
             cures = [DATASET_CURE, IN_PLACE_CURE if mutations.paths else RANDOMNESS_CURE]
