@@ -40,6 +40,11 @@ class DecodedBatch(NamedTuple):
     kept: KeptRows
 
 
+def unwrapped(batch: Any) -> Any:
+    """Turns a `DecodedBatch` into plain containers, since `Attributes` skips Convoy's objects."""
+    return (batch.batch, batch.kept.rows) if isinstance(batch, DecodedBatch) else batch
+
+
 class Writer(pickle.Pickler):
     """`pickle` calls the two methods below for the objects of a batch. `Reader.persistent_load`
     receives what `persistent_id` returns; None means that the object is pickled as usual.

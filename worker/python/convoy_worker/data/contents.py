@@ -17,6 +17,7 @@ from typing import Any
 
 import torch
 
+from convoy_worker.data.batch_file import unwrapped
 from convoy_worker.script.attributes import COLLECTIONS, MAX_ENTRIES, Attributes, Snapshot, describe
 
 # Arrays may be huge memory-mapped files. So that a snapshot takes only seconds, all its values
@@ -74,7 +75,7 @@ class Contents(Attributes):
 
 def contents_of(batch: Any) -> Snapshot:
     """A description of each value, by its path."""
-    values = dict(Contents({"batch": batch}).walk())
+    values = dict(Contents({"batch": unwrapped(batch)}).walk())
     limit = byte_limit(values.values())
     snapshot = {}
     for path, value in values.items():

@@ -17,6 +17,7 @@ from typing import Any
 
 import torch
 
+from convoy_worker.data.batch_file import unwrapped
 from convoy_worker.data.datasets import BatchSource, to_device
 from convoy_worker.diagnostics.comparisons import Probe, all_equal, differing, explaining
 from convoy_worker.diagnostics.inspection import Inspection
@@ -387,7 +388,7 @@ class Checks(ABC):
 
 
 def batch_digest(batch: Any) -> str:
-    return hash_of(Attributes({"batch": batch}).snapshot(max_elements=None))
+    return hash_of(Attributes({"batch": unwrapped(batch)}).snapshot(max_elements=None))
 
 
 def hash_of(value: object) -> str:
