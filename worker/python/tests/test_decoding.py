@@ -112,7 +112,8 @@ def evaluate(model, batch): return {"loss": model(batch).mean()}
 def loss(model, batch, progress):
     assert len(batch) == 1
     return model(batch).mean()"""
-    decoding(project, code).set(training={"global_batch": 4, "data_shards": 4}).validate()
+    training = {"global_batch": 4, "data_shards": 4, "drop_last": True}
+    decoding(project, code).set(training=training).validate()
 
 
 def test_unseeded_randomness_in_decode_is_refused(project):

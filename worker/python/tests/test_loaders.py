@@ -92,7 +92,7 @@ def load(
         has_data=False,
         has_decode=False,
         has_sampler=False,
-        bound={"collate": collate},
+        bound={"collate": collate, "dataset": None},
         call=lambda name: wrap(dataset),
     )
     warnings = []

@@ -240,7 +240,7 @@ def test_lightning_script_with_its_own_epochs_passes_the_check(project, form):
     project.set(training={"global_batch": 8, "data_shards": 2})
     del project.spec["training"]["epochs"]
     report = choose(project).validate()
-    assert (report["metrics"], report["refusal"]) == (["loss"], None)
+    assert (report["metrics"], report.get("refusal")) == (["loss"], None)
     assert ("test" in project.spec["data"]) == (form == "loss")
 
 
@@ -276,6 +276,9 @@ def test_hugging_face_script_that_streams_passes_the_check(project, form):
     write_parquet()
     write_parquet("test", files=1)
     project.write("hugging_face_callbacks.py").insert_before("def main():", TEXTS)
+    # Reading the history would need the "step" form.
+    script = Path("train.py")
+    script.write_text(script.read_text().replace(" / len(state.log_history)", ""))
     arguments = {"max_steps": 30, "gradient_accumulation_steps": 1}
     project.set(
         python={"main": True, "form": form, "arguments": [json.dumps(arguments)]},
@@ -283,6 +286,6 @@ def test_hugging_face_script_that_streams_passes_the_check(project, form):
     )
     del project.spec["training"]["epochs"]
     report = choose(project).validate()
-    assert (report["metrics"], report["refusal"]) == (["loss"], None)
+    assert (report["metrics"], report.get("refusal")) == (["loss"], None)
     assert "training.steps" not in json.dumps(report["warnings"])
     assert ("test" in project.spec["data"]) == (form == "loss")

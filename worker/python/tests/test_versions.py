@@ -1,5 +1,7 @@
 """Versions that are too old are refused, newer ones get a note, and the claimed ones are tested."""
 
+import re
+
 import pytest
 import torch
 from convoy_worker.process import versions
@@ -13,6 +15,9 @@ LIBRARIES = [value for value in vars(versions).values() if isinstance(value, ver
 def test_claimed_versions_are_those_that_the_long_tests_install(end):
     lines = (CRATE / f"tests/versions/{end}.txt").read_text().splitlines()
     pins = dict(line.split("==") for line in lines if "==" in line)
+    # The tests of the trackers install one version of each.
+    installer = (ROOT / "deploy/xtask/src/python.rs").read_text()
+    pins |= re.findall(r'"(mlflow|wandb)==([\d.]+)"', installer)
     for library in LIBRARIES:
         assert versions.parse(pins[library.name.lower()]) == getattr(library, end), library
 
