@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use convoy_cli::failure::UsageError;
 use convoy_cli::spec_file::with_files;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_data::Files;
 use convoy_data::images::names::SplitRole;
 use convoy_data::images::sources::wildcard_match;
@@ -28,8 +29,21 @@ pub(super) fn is_decoded_by_script(arguments: &NewArguments) -> bool {
     first_argument_of_decode(&arguments.folder).is_some_and(|name| name == "sample")
 }
 
+/// Explains why the built-in readers get `--data`, although the script has a `decode`.
+pub(super) fn unused_decode_note(arguments: &NewArguments) -> Option<Diagnostic> {
+    let mut settings = arguments.settings.iter();
+    if settings.any(|setting| setting.key() == DECODE) {
+        return None;
+    }
+    first_argument_of_decode(&arguments.folder)?;
+    let headline = "the script's decode() does not get the data, since its argument is not named \
+                    `sample`";
+    let hint = "to give it the raw samples, rename the argument, or pass --set python.decode=true";
+    Some(Diagnostic::note(headline).hint(hint))
+}
+
 /// `None` unless the script has a function `decode` at its top level.
-pub(super) fn first_argument_of_decode(script: &Path) -> Option<String> {
+fn first_argument_of_decode(script: &Path) -> Option<String> {
     let source = std::fs::read(script).ok()?;
     let source = format!("\n{}", String::from_utf8_lossy(&source));
     let (_, arguments) = source.rsplit_once("\ndef decode(")?;

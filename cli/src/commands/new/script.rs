@@ -101,13 +101,11 @@ fn add_data(
         template.chosen.add(keys);
         return Ok(None);
     }
-    let has_decode = raw_data::first_argument_of_decode(&arguments.folder).is_some();
-    let hint = "to give the raw samples to the script's decode(), pass --set python.decode=true";
-    match template.add_data(&data_in_spec, arguments, out) {
-        Ok(workload) => Ok(workload.is_sampled.then_some(workload)),
-        Err(error) if has_decode => Err(diagnose(&error).hint(hint).into()),
-        Err(error) => Err(error),
+    if let Some(note) = raw_data::unused_decode_note(arguments) {
+        emit(&note);
     }
+    let workload = template.add_data(&data_in_spec, arguments, out)?;
+    Ok(workload.is_sampled.then_some(workload))
 }
 
 /// Describes the splits. If the check has read only a part of the data, also gives `report` the
