@@ -174,13 +174,16 @@ pub(super) fn inspect(
     })
 }
 
-/// The job that this run could resume, as `convoy fork` needs it.
+/// The job that this run could resume, as `convoy fork` needs it. An unfinished run that later ones
+/// have superseded counts only if the user has named it.
 fn job_to_fork(options: &RunOptions, spec: &JobSpec, stored: Option<&StoredJob>) -> String {
     if let Some(stored) = stored {
         return options.with_fork_flags(&stored.address);
     }
-    let run = job_number::newest_unfinished(&spec.name, &options.work_dir, options.requested_job());
-    match run {
+    let runs = job_number::newest_first(&spec.name, &options.work_dir).unwrap_or_default();
+    let newest = runs.first().map(JobReservation::job);
+    let job = options.requested_job().or(newest);
+    match job_number::newest_unfinished(&spec.name, &options.work_dir, job) {
         Ok(Some(run)) => options.with_fork_flags(run.job().as_str()),
         Ok(None) | Err(_) => options.with_fork_flags(growth::ANY_JOB),
     }
