@@ -44,6 +44,7 @@ fn too_many_workers_get_a_fork_command_that_works() {
     ];
     output(&bench, suggested_fork(&refusal), 0, &phrases);
     assert_eq!(bench.json("audit tiny-2")["ledger"]["skipped"], 0);
+    bench.expect("runs", 0, "fork of tiny-1 at step 10");
     // The paused parent is no longer the newest run.
     bench.expect("run tiny.toml --workers 3", 2, "convoy fork JOB");
 }

@@ -9,7 +9,7 @@ use convoy_cli::formatting::{grouped, printable};
 use convoy_cli::timestamps::{age, now_unix_ms};
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
-use convoy_common::spec::{JobSpec, json_schema};
+use convoy_common::spec::{ForkSpec, JobSpec, json_schema};
 use convoy_launch::archive::Archive;
 use convoy_output::{eprint_line, print_line};
 use convoy_status::{JobPage, JobSummary};
@@ -76,10 +76,11 @@ async fn load_runs(jobs: &JobsClient) -> anyhow::Result<Vec<Run>> {
     for job in jobs.list_jobs(false).await? {
         let job = JobSummary::from(job);
         let submitted = jobs.spec(&JobId::try_from(job.job.clone())?).await?;
-        let spec = flatten_spec(&JobSpec::from_masked_json(&submitted.spec_json)?)?;
+        let whole_spec = JobSpec::from_masked_json(&submitted.spec_json)?;
+        let spec = flatten_spec(&whole_spec)?;
         let baseline = runs.iter().find(|run| run.job.name == job.name);
         let changes = baseline
-            .map(|baseline| describe_changes(&baseline.spec, &spec))
+            .map(|baseline| describe_changes(&baseline.spec, &spec, whole_spec.fork.as_ref()))
             .unwrap_or_default();
         runs.push(Run { job, spec, changes });
     }
@@ -137,14 +138,10 @@ fn format_setting(key: &str, value: Option<&Value>) -> String {
     }
 }
 
-fn describe_changes(first: &FlatSpec, spec: &FlatSpec) -> String {
+fn describe_changes(first: &FlatSpec, spec: &FlatSpec, fork: Option<&ForkSpec>) -> String {
     let keys = differing_keys(&[first, spec]).into_iter();
     let text = |key: &str| format_setting(key, spec.get(key));
-    let Some((parent, step)) = spec
-        .get("fork.job")
-        .and_then(Value::as_str)
-        .zip(spec.get("fork.step"))
-    else {
+    let Some(fork) = fork else {
         return Vec::from_iter(keys.map(text)).join(" ");
     };
     // Hide the differences that every fork has: its starting files and absolute paths.
@@ -156,6 +153,7 @@ fn describe_changes(first: &FlatSpec, spec: &FlatSpec) -> String {
     let is_fork_specific = |key: &&str| {
         key.starts_with("fork.") || ["model.init", "model.file"].contains(key) || is_path(key)
     };
+    let (parent, step) = (&fork.job, fork.parent_step());
     let settings = keys.filter(|key| !is_fork_specific(key)).map(text);
     Vec::from_iter(
         [format!("fork of {parent} at step {step}")]

@@ -5,7 +5,9 @@ import { flat } from '../compare/difference.js';
 
 /**
  * @typedef {{job: string, name: string}} Job
- * @typedef {{python?: object, fork?: {job: string, step: number}}} Spec
+ * @typedef {{job: string, old_step: number, new_step: number}} BatchChange
+ * @typedef {{job: string, step: number, batch_changes?: BatchChange[]}} Fork
+ * @typedef {{python?: object, fork?: Fork}} Spec
  * @typedef {{short: string, full: string}} Parameter `short` is for the list, `full` for the tooltip.
  */
 
@@ -113,5 +115,9 @@ function parameter(key, shortName, value) {
  */
 function origin({ fork }) {
   if (!fork) return [];
-  return [{ short: `fork of ${fork.job}`, full: `fork of ${fork.job} at step ${fork.step}` }];
+  // A fork with other batches numbers its steps differently than its parent.
+  const change = fork.batch_changes?.at(-1);
+  const isOwnChange = change?.job === fork.job && change.new_step === fork.step;
+  const step = isOwnChange ? change.old_step : fork.step;
+  return [{ short: `fork of ${fork.job}`, full: `fork of ${fork.job} at step ${step}` }];
 }
