@@ -150,6 +150,14 @@ def test_lightning_counts_the_steps_of_the_fork(project, lightning, step):
     assert_fork_records_as_a_large_job(project, Group(project).train(step), steps=5)
 
 
+def test_fork_is_not_asked_to_return_to_the_batch_of_its_trainer(project, lightning):
+    project.write("lightning_trainer.py", RECORD, LIGHTNING_COUNTERS, "main()")
+    python = {"main": True, "edition": 2, "form": "step"}
+    project.set(python=python, training={"epochs": 3, "global_batch": 4, "data_shards": 1})
+    fork = grow(project, Group(project).train(8)).train(1)
+    assert "implies training.global_batch" not in fork.warnings()
+
+
 @pytest.mark.parametrize("step", [6, 8])
 def test_trainer_of_transformers_has_the_events_of_a_large_job(project, transformers, step):
     arguments = json.dumps({"gradient_accumulation_steps": 1, "logging_steps": 1})

@@ -24,6 +24,8 @@ DEFAULTS = {"training.drop_last": False, "training.best_is": "highest"}
 OFF_VALUES = (None, "pytorch", "f32")
 # Convoy already knows whether higher or lower is better for these metrics.
 STANDARD_METRICS = ("loss", "accuracy")
+# A fork with other batches changes these on purpose.
+KEYS_OF_BATCH_CHANGE = ("training.global_batch", "training.steps", "training.evaluate_every_steps")
 
 
 class Recipe:
@@ -42,6 +44,8 @@ class Recipe:
         If an existing spec has a different value, that takes precedence, with a warning.
         """
         need(key, value)
+        if self.script.batch_changes.all and key in KEYS_OF_BATCH_CHANGE:
+            return
         table, name = key.split(".")
         given = self.tables[table].get(name, DEFAULTS.get(key))
         if given != value:
