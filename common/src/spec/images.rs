@@ -114,7 +114,8 @@ pub enum OnBroken {
     #[default]
     Fail,
     /// Log the file and substitute an unlabelled black image, from which nothing is learned. It
-    /// counts as a sample, and as a wrong prediction in evaluations.
+    /// counts as a sample, and as a wrong prediction in evaluations. A raw sample is dropped
+    /// instead.
     Skip,
 }
 

@@ -136,7 +136,7 @@ impl RawSource {
 
 /// `problem` describes a sample that could not be decoded.
 fn nothing_kept(samples: u64, problem: Option<String>) -> EngineError {
-    let headline = format!("decode() kept none of {samples} training samples");
+    let headline = format!("decode() kept none of the training samples in {samples} attempts");
     let error = Diagnostic::error(Code::INVALID_DATA, headline);
     EngineError::Script(match problem {
         Some(problem) => error
@@ -144,6 +144,7 @@ fn nothing_kept(samples: u64, problem: Option<String>) -> EngineError {
             .hint("to see the traceback, remove data.on_broken"),
         None => error
             .hint("return the decoded sample, since None drops it")
+            .hint("check the entries that it looks for: in tar shards, a key ends at the first dot")
             .hint("to train on a tiny share of the data, filter its files beforehand"),
     })
 }

@@ -126,6 +126,7 @@ impl ScriptEngine {
                     "training.patience, training.best_by and checkpoints.keep_best need a metric";
                 let hint = match self.has_trainer() {
                     true => "give the script validation data, as an argument of its Trainer",
+                    false if self.spec.has_decode() => "name validation data in data.test",
                     false => "give the script validation data, in validation_dataset()",
                 };
                 Err(invalid(headline).hint(hint))
@@ -329,7 +330,7 @@ fn no_validation_sample(samples: u64) -> EngineError {
     let headline = format!("decode() kept none of the {samples} validation samples");
     let error = Diagnostic::error(Code::INVALID_DATA, headline)
         .hint("return the decoded sample, since None drops it")
-        .hint("if they can't be decoded, remove data.on_broken to see why");
+        .hint("if the spec has data.on_broken, remove it to see the exceptions");
     EngineError::Script(error)
 }
 
