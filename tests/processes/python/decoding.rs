@@ -235,11 +235,12 @@ fn assert_stream_survives_faults(
     let flags = format!(
         "--set data.train=s3://data/train-*.{extension} --set data.test=s3://data/test-*.{extension} \
          --set data.cache_mb={CACHE_MB} --set data.shuffle_mb=1 --set training.epochs=2 \
-         --set training.global_batch=48 --set training.data_shards=3 --set elastic.min_workers=2"
+         --set training.global_batch=48 --set training.data_shards=3"
     );
     let reference = job.train(&format!("--workers 1 {flags}"));
 
     // Two workers continue after the first kill. The second forces a handover to a new one.
+    let flags = format!("{flags} --set elastic.min_workers=2");
     let faults = ["data/2.kill", "data/4.kill", "data/10.hold", "data/45.hold"];
     for file in faults {
         job.write(file, "");
