@@ -54,9 +54,13 @@ fn too_many_workers_get_a_fork_command_that_works() {
 fn long_fork_within_an_epoch_names_its_repeated_samples_and_so_do_its_own_forks() {
     let bench = train_parent("");
     let fork = format!("fork tiny-1 --step 7 {DOUBLE} --set checkpoints.every_steps=4");
-    let verdict = "each of 240 samples in each of 2 epochs; but epoch 1 is not proven: up to 24 \
-                   samples repeated after step 7 of tiny-1";
-    output(&bench, &fork, 0, &["the last before step 7", verdict]);
+    let verdict = "in each of 2 epochs; but epoch 1 is not proven: up to 24 samples";
+    let phrases = [
+        "the last before step 7",
+        verdict,
+        "repeated after step 7 of tiny-1",
+    ];
+    output(&bench, &fork, 0, &phrases);
     bench.expect("audit tiny-2", 0, "2 of 3 proven");
     bench.expect("verify tiny-2 --all", 0, "");
     bench.expect("fork tiny-2 --step 4 --workers 2", 0, verdict);
@@ -80,19 +84,21 @@ fn long_fork_within_an_epoch_is_exact_if_a_batch_begins_there_and_may_begin_at_s
 #[test]
 #[ignore = "trains three times"]
 fn long_fork_with_full_batches_continues_an_epoch_that_was_not_yet_evaluated() {
-    let bench = train_parent("--set training.drop_last=true");
+    let bench = train_parent("--set training.drop_last=true --set checkpoints.every_steps=5");
     let larger = "--set training.global_batch=100";
     let verdict = "each of the planned draws in 3 epochs";
     bench.expect(&format!("fork tiny-1 --step 10 {larger}"), 0, verdict);
     assert_eq!(bench.json("audit tiny-2")["proven_samples"], 400);
-    let within = format!("fork tiny-1 --step 7 {larger}");
-    bench.expect(&within, 0, "68 samples repeated");
+    let within = format!("fork tiny-1 --step 5 {larger}");
+    bench.expect(&within, 0, "20 samples repeated");
 }
 
 #[test]
 #[ignore = "trains twice"]
 fn long_fork_of_a_job_by_steps_converts_its_steps() {
-    let bench = train_parent("--set training.steps=27 --set training.evaluate_every_steps=8");
+    let bench = train_parent(
+        "--set training.steps=27 --set training.evaluate_every_steps=8 --set checkpoints.every_steps=8",
+    );
     let phrases = [
         "step 8 of 27 becomes the fork's step 4 of 14",
         "in 4 epochs",

@@ -11,7 +11,7 @@ use std::ops::Range;
 use convoy_data::images::layouts::webdataset::append;
 use convoy_stores::mock::MockBucket;
 use harness::python::{EXAMPLE_PACKAGES, ScriptJob, assert_same_results};
-use harness::{Run, eventually};
+use harness::{Run, eventually, signal};
 use serde_json::Value;
 
 use self::s3_server::S3Server;
@@ -253,7 +253,7 @@ fn assert_stream_survives_faults(
     start_outage(job, &store, 10);
     store.thaw();
     start_outage(job, &store, 45);
-    job.expect("pause train-2", 0, &[]);
+    signal(run.pid(), "TERM");
     let paused = run.wait();
     assert!(paused.text.contains("--resume"), "{}", paused.text);
     store.thaw();
