@@ -110,12 +110,12 @@ pub(crate) const TRAINER_EXTRAS: Packages = Packages {
         "--no-deps",
         "peft==0.22.0",
         "schedulefree==1.4.1",
-        "jsonargparse==5.0.0",
+        "jsonargparse==4.55.0",
         "docstring-parser==0.18.0",
         "importlib-resources==7.1.0",
         "typeshed-client==2.16.0",
     ],
-    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/peft-0.22.0.dist-info')",
+    check_script: "import os; os.stat(os.environ['PYTHONPATH'] + '/jsonargparse-4.55.0.dist-info')",
 };
 
 /// What [`TORCHFT`] needs besides torch. The versions are pinned, because newer ones lack names
