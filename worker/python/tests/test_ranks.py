@@ -28,6 +28,15 @@ def test_ranks_may_hold_a_generator_that_has_no_state(project):
     assert Group(project).train(1).steps == 1
 
 
+def test_state_may_hold_a_mutable_global(project):
+    code = """
+history = []
+plain_setup = setup
+def setup(device):
+    return plain_setup(device) | {"history": history}"""
+    assert Group(project.linear(code)).train(1).steps == 1
+
+
 def test_long_kill_at_any_collective_changes_nothing(project):
     assert_kills_change_nothing(project.linear())
 
