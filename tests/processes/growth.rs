@@ -6,7 +6,8 @@ use harness::python::ScriptJob;
 /// Turns the two data shards and ten steps of an epoch into four and five.
 const DOUBLE: &str = "--set training.global_batch=48 --set training.data_shards=4";
 
-/// Trains `tiny-1` for three epochs of 240 samples. Step 7 has a checkpoint.
+/// Trains `tiny-1` for three epochs of 240 samples. Step 7 has a checkpoint. Tests fork only
+/// the first one, since a later one is skipped if its predecessor is still being written.
 fn train_parent(flags: &str) -> TestBench {
     let bench = TestBench::new();
     let _ = bench.spec(3, |spec| spec + "every_steps = 7\nkeep_last = 16\n");
@@ -66,7 +67,7 @@ fn long_fork_within_an_epoch_names_its_repeated_samples_and_so_do_its_own_forks(
     bench.expect("fork tiny-2 --step 4 --workers 2", 0, verdict);
     assert_eq!(bench.weights("tiny-3"), bench.weights("tiny-2"));
     // Smaller batches begin wherever the larger ones did.
-    let smaller = "fork tiny-2 --step 10 --set training.global_batch=12";
+    let smaller = "fork tiny-2 --step 4 --set training.global_batch=12";
     bench.expect(smaller, 0, verdict);
     assert_eq!(bench.json("audit tiny-4")["ledger"]["skipped"], 0);
 }
@@ -82,15 +83,17 @@ fn long_fork_within_an_epoch_is_exact_if_a_batch_begins_there_and_may_begin_at_s
 }
 
 #[test]
-#[ignore = "trains three times"]
+#[ignore = "trains four times"]
 fn long_fork_with_full_batches_continues_an_epoch_that_was_not_yet_evaluated() {
-    let bench = train_parent("--set training.drop_last=true --set checkpoints.every_steps=5");
+    let bench = train_parent("--set training.drop_last=true --set checkpoints.every_steps=10");
     let larger = "--set training.global_batch=100";
     let verdict = "each of the planned draws in 3 epochs";
     bench.expect(&format!("fork tiny-1 --step 10 {larger}"), 0, verdict);
     assert_eq!(bench.json("audit tiny-2")["proven_samples"], 400);
-    let within = format!("fork tiny-1 --step 5 {larger}");
-    bench.expect(&within, 0, "20 samples repeated");
+
+    let bench = train_parent("--set training.drop_last=true");
+    let within = format!("fork tiny-1 --step 7 {larger}");
+    bench.expect(&within, 0, "68 samples repeated");
 }
 
 #[test]

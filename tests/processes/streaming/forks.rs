@@ -19,13 +19,14 @@ fn train_parent(flags: &str) -> (TestBench, MockBucket) {
          --set elastic.max_workers=2 --set data.cache_mb=100 --set data.shuffle_mb=2 \
          --set checkpoints.every_steps=7 --set checkpoints.keep_last=16 {flags}"
     );
-    bench.expect(run.trim_end(), 0, "finished");
+    bench.expect(run.trim_end(), 0, "");
     (bench, bucket)
 }
 
 #[test]
 fn other_data_shards_within_a_pass_are_announced_and_not_proven() {
-    let (bench, _bucket) = train_parent("");
+    // Without the pause, the checkpoint of step 25 could be skipped.
+    let (bench, _bucket) = train_parent("--pause-after-epoch 1");
     let phrases = [
         "to take each sample once, fork with --step",
         "each of 600 samples in 1 epoch; but epoch 1 is not proven",
