@@ -138,7 +138,7 @@ class LocalRanks:
         # per-rank state that `setup()` gives it, so it must be unchanged since it was built.
         private = self.snapshot.private_tensors(index)
         if local is None or (private is None and not local.is_as_built):
-            local = self.build(index, has_state=private is not None)
+            local = self.build(index)
         if private is None:
             private = {
                 name: tensor.clone()
@@ -152,8 +152,7 @@ class LocalRanks:
         """Returns the rank, loaded with rank 0's private part instead of its own. This leaves it
         invalid, so the caller may change it, and the next `get` restores it.
         """
-        has_state = self.snapshot.private_tensors(index) is not None
-        local = self.built.get(index) or self.build(index, has_state)
+        local = self.built.get(index) or self.build(index)
         private = self.snapshot.private_tensors(0)
         assert private is not None
         local.mark_changed()
@@ -234,22 +233,21 @@ class LocalRanks:
         own copies of them.
         """
         # The key "" holds the top-level entries without a `state_dict`; see `StateParts.values`.
-        entries = self.build(0).state.initial.values[""]
+        entries = self.build(0, has_snapshot=False).state.initial.values[""]
         rank_globals = Rank.world.globals
         # This puts the entries that are also global variables into `rank_globals.listed`.
         rank_globals.find({key: value for key, value in entries.items() if is_mutable(value)})
-        return self.build(0) if rank_globals.listed else self.built[0]
+        return self.build(0, has_snapshot=False) if rank_globals.listed else self.built[0]
 
-    def build(self, index: int, has_state: bool = False) -> LocalRank:
-        """Runs `setup()` for the rank. The result is invalid until `get` restores it. `has_state`
-        says that the snapshot has state for this rank.
-        """
+    def build(self, index: int, has_snapshot: bool = True) -> LocalRank:
+        """Runs `setup()` for the rank. The result is invalid until `get` restores it."""
         # Release any old copy of this rank, and enough others to stay within the capacity.
         kept = [other for other in self.built if other != index]
         self.keep_only(kept[: self.capacity - 1])
         rank = Rank(index, self.broadcasts, is_replica=True)
         # A Trainer's start hooks must not empty the files that the job has written since.
-        has_started = has_state or kept_metrics.are_saved()
+        has_started = has_snapshot and self.snapshot.private_tensors(index) is not None
+        has_started |= kept_metrics.are_saved()
         files = hook_files.keeping_only_new_files() if has_started else contextlib.nullcontext()
         with files, rank.activated():
             root = self.run_setup()
