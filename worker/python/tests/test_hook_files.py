@@ -1,6 +1,7 @@
 """Computations that are not part of a job leave nothing in the files of a Trainer's hooks."""
 
 import concurrent.futures
+import contextlib
 import importlib
 import os
 import shutil
@@ -127,6 +128,20 @@ def test_duplicate_hook_succeeds_while_the_first_shard_changes_the_same_files(ru
         shutil.rmtree("run/earlier")
     assert os.listdir("run") == ["moved"]
     assert Path("run/moved/inner/weights").read_text() == "real"
+
+
+def test_duplicate_hook_that_handles_a_missing_file_gets_the_error(run):
+    found = []
+    with hook_files.discarding_if(True):
+        try:
+            os.remove("run/stop")
+            found.append("try")
+        except FileNotFoundError:
+            pass
+        with contextlib.suppress(OSError):
+            Path("run/stop").unlink()
+            found.append("suppress")
+    assert found == []
 
 
 def test_tokenizer_is_saved_only_in_the_check(run, transformers):

@@ -25,6 +25,7 @@ from convoy_worker.patches import files as patches
 from convoy_worker.patches import replacing
 from convoy_worker.process.errors import noting
 from convoy_worker.process.known_errors import Note
+from convoy_worker.script.handlers import caller_expects
 from convoy_worker.script.overlay import Overlay
 
 Prepare = Callable[[Overlay, Path], Path]
@@ -247,8 +248,10 @@ def redirect(name: str, original: Callable[..., Any], /, *arguments: Any, **opti
     paths = [translate(path, access) for path, access in zip(arguments, accesses, strict=False)]
     try:
         return original(*paths, *arguments[len(paths) :], **options)
-    except CONFLICTS.get(name, ()):
-        if is_duplicate and any(map(operator.is_not, paths, arguments)):
+    except CONFLICTS.get(name, ()) as error:
+        is_redirected = any(map(operator.is_not, paths, arguments))
+        # A hook that handles the error may be testing for a file, such as a request to stop.
+        if is_duplicate and is_redirected and not caller_expects(error):
             return None
         raise
 
