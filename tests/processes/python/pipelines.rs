@@ -8,8 +8,8 @@ const OWN_EPOCHS: &str = "
 def training():
     batches = samples('data/train-{0..3}.tar', resampled=True).map_tuple(add_noise).batched(8)
     return wds.WebLoader(batches, batch_size=None).with_epoch(4)";
-const CALLBACK: &str =
-    "OPTIONS['callbacks'] += [pl.callbacks.LambdaCallback(on_train_epoch_end=lambda *_: None)]";
+const CALLBACK: &str = "from lightning.pytorch.callbacks import LambdaCallback
+OPTIONS['callbacks'] += [LambdaCallback(on_train_epoch_end=lambda *_: None)]";
 
 /// The job of the Lightning script with `code`, and the spec that `convoy new` writes for it.
 fn lightning_job(code: &str) -> Option<(ScriptJob, String)> {
