@@ -18,6 +18,7 @@ from convoy_worker.state.encoding import Decoder, Encoder
 from convoy_worker.state.flags import Flags
 from convoy_worker.state.format import MODEL_PREFIX, check_shapes, load_entries
 from convoy_worker.state.optimization import load_optimizer
+from convoy_worker.state.schedules import Schedule
 from convoy_worker.tensors.files import read_tensors, write_tensors
 from convoy_worker.tensors.packing import Tensors, host_bytes, is_expanded
 from convoy_worker.training.logged_values import PREFIX as TRAINING_PREFIX
@@ -90,9 +91,10 @@ class JobResult:
 
     @torch.no_grad()
     def load_parts(
-        self, checkpoint: Checkpoint, model: nn.Module, optimizer: Any, schedulers: list[Any]
+        self, checkpoint: Checkpoint, model: nn.Module, optimizer: Any, schedules: list[Schedule]
     ) -> None:
         """For the "loss" form, whose state `loss.state` has saved."""
+        schedulers = [schedule.scheduler for schedule in schedules]
         self.flags = self.flags or Flags(model)
         tensors = read_tensors(checkpoint.file)
         entries = model.state_dict()
@@ -118,6 +120,18 @@ class JobResult:
         for scheduler, state in zip(schedulers, stored["schedulers"], strict=True):
             scheduler.load_state_dict(state)
         decoder.load_object_states()
+        self.end_epoch(checkpoint.step, stored["epochs"], schedules)
+
+    def end_epoch(self, step: int, ended_epochs: int, schedules: list[Schedule]) -> None:
+        """A checkpoint may precede its epoch's evaluation, and thus the schedulers' next step."""
+        epochs = math.ceil(step / self.steps_per_epoch)
+        ends_epoch = step % self.steps_per_epoch == 0 or step == self.steps
+        if not ends_epoch or ended_epochs >= epochs:
+            return
+        metrics = self.evaluations.get(step, {})
+        for schedule in schedules:
+            if schedule.monitor is None or schedule.monitor in metrics:
+                schedule.advance("epoch", epochs, metrics)
 
     def save_returned_weights(self, model: nn.Module) -> None:
         """Saves the weights for `convoy fetch` if they are not those of the checkpoint that it

@@ -136,10 +136,11 @@ class Training:
             logged = {f"train/{name}": value for name, value in values}
             rows.append({"step": step, "train/loss": loss, "learning_rate": rate, **logged})
             if step % steps_per_epoch == 0 or step == steps or self.wants_to_stop:
+                # As in a job, the checkpoint precedes the evaluation.
+                write_tensors(self.folder / str(step), replica.state_tensors(""))
                 metrics = self.evaluate(step)
                 replica.finish_epoch(step, metrics)
                 evaluations.append({"step": step, "metrics": metrics, "all_metrics": None})
-                write_tensors(self.folder / str(step), replica.state_tensors(""))
             if self.wants_to_stop:
                 break
         result = {

@@ -24,6 +24,7 @@ from convoy_worker.frameworks.lightning.validation import LOSS_NAMES, metric_nam
 from convoy_worker.patches import finishing as patches
 from convoy_worker.patches import replacing
 from convoy_worker.script.takeover import TrainerCall
+from convoy_worker.state.schedules import Schedule
 
 # The hooks in which a script may split its data at random.
 DATA_HOOKS = ("setup", "train_dataloader", "val_dataloader")
@@ -204,9 +205,9 @@ class Replay:
     def load_parts(self, checkpoint: Checkpoint) -> None:
         """Loads a checkpoint of the "loss" form, which has none of the Trainer's own state."""
         trainer = self.trainer
-        schedulers = [config.scheduler for config in trainer.lr_scheduler_configs]
+        schedules = [self.schedule_of(config) for config in trainer.lr_scheduler_configs]
         optimizer = trainer.optimizers[0]
-        self.result.load_parts(checkpoint, trainer.lightning_module, optimizer, schedulers)
+        self.result.load_parts(checkpoint, trainer.lightning_module, optimizer, schedules)
         self.set_progress(checkpoint.step)
         earlier = [entry for entry in self.result.training if entry.step <= checkpoint.step]
         metrics = self.training_metrics(earlier[-1]) if earlier else {}
@@ -215,6 +216,12 @@ class Replay:
         trainer.callback_metrics.update(tensors)
         trainer.logged_metrics.update(tensors)
         trainer.should_stop = self.result.stopped_early and checkpoint.step == self.result.steps
+
+    def schedule_of(self, config: Any) -> Schedule:
+        # The job counts other epochs in steps. The Trainer saves before it steps on a plateau.
+        if self.result.steps_per_pass is None or config.reduce_on_plateau:
+            return Schedule(config.scheduler)
+        return Schedule(config.scheduler, config.interval, config.frequency)
 
     def set_progress(self, step: int) -> None:
         """Sets the loops' counters to their values after `step`, and the pass that it ends."""
