@@ -171,8 +171,13 @@ impl ScriptBatches {
         // than positions, so `cycle` repeats them. Which sample is paired with a position matters
         // only if the audit hashes samples instead of draws.
         let entries = request.positions.clone().zip(indexes.iter().cycle());
+        // Only training is audited. The positions of an evaluation are not those of its step.
+        let hash_sum = match request.split == Split::Train {
+            true => entries.map(hash).fold(0, u64::wrapping_add),
+            false => 0,
+        };
         Ok(Batch {
-            hash_sum: entries.map(hash).fold(0, u64::wrapping_add),
+            hash_sum,
             skipped: 0,
             dropped: 0,
             source,
