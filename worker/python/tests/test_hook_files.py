@@ -4,6 +4,7 @@ import concurrent.futures
 import contextlib
 import importlib
 import os
+import runpy
 import shutil
 import tempfile
 from pathlib import Path
@@ -11,10 +12,27 @@ from pathlib import Path
 import pytest
 import torch
 from convoy_worker import interface
+from convoy_worker.process.job_code import Job
 from convoy_worker.script import hook_files
 from convoy_worker.training import kept_metrics
 from support.groups import Group, Worker
 
+TESTS_FOR_A_STOP_FILE = """
+import os
+def remove():
+    os.remove("run/stop")
+def should_stop():
+    try:
+        remove()
+    {handler}:
+        return False
+    return True
+def remove_or_fail():
+    try:
+        remove()
+    {handler}:
+        raise RuntimeError("can't remove it")
+"""
 KEEPS_THE_BEST = """
 import shutil
 import safetensors.torch
@@ -142,6 +160,17 @@ def test_duplicate_hook_that_handles_a_missing_file_gets_the_error(run):
             Path("run/stop").unlink()
             found.append("suppress")
     assert found == []
+
+
+@pytest.mark.parametrize("handler", ["except IOError", "except Exception", "except"])
+def test_other_rank_gets_the_error_that_an_outer_function_handles(run, monkeypatch, handler):
+    script = Path("hook.py").absolute()
+    script.write_text(TESTS_FOR_A_STOP_FILE.format(handler=handler))
+    monkeypatch.setattr(Job, "script", script)
+    hook = runpy.run_path(str(script))
+    with hook_files.discarding_if(True):
+        assert not hook["should_stop"]()
+        hook["remove_or_fail"]()
 
 
 def test_tokenizer_is_saved_only_in_the_check(run, transformers):
