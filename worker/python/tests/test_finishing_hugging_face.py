@@ -111,6 +111,14 @@ def test_long_older_checkpoints_get_their_folders(project, form):
         torch.testing.assert_close(rest["classifier.bias"], plain["classifier.bias"])
 
 
+def test_long_plateau_scheduler_has_seen_the_last_evaluation(project):
+    before = "options['lr_scheduler_type'] = 'reduce_lr_on_plateau'"
+    after = "Path('evaluations').write_text(str(trainer.lr_scheduler.last_epoch))"
+    before += "\noptions['load_best_model_at_end'] = False"
+    assert_like_plain_script(job_of(project, script(before, after_train=after), load_best=False))
+    assert Path("rest/evaluations").read_text() == Path("plain/evaluations").read_text() == "4"
+
+
 def test_long_callback_ends_training_with_its_state(project):
     assert_like_plain_script(job_of(project, script(COUNTER), "step"))
 

@@ -12,13 +12,13 @@ import torch
 import transformers
 
 from convoy_worker.frameworks.hugging_face.customization import running_callbacks
-from convoy_worker.frameworks.hugging_face.recipe import metric_name
+from convoy_worker.frameworks.hugging_face.loss_form import schedule_options
 from convoy_worker.frameworks.hugging_face.trainer_state import copier_for, state_of
 from convoy_worker.frameworks.job_result import Checkpoint, JobResult, TrainedSteps, warn
 from convoy_worker.patches import finishing as patches
 from convoy_worker.patches import replacing
 from convoy_worker.script.takeover import TrainerCall, is_tracker
-from convoy_worker.state.schedules import Schedule, follows_metric
+from convoy_worker.state.schedules import Schedule
 
 # An entry of `TrainerState.log_history`.
 Entry = dict[str, Any]
@@ -143,10 +143,7 @@ class Replay:
         trainer = self.trainer
         # Accelerate has wrapped the optimizer.
         optimizer = trainer.optimizer.optimizer
-        schedule = Schedule(trainer.lr_scheduler)
-        if follows_metric(trainer.lr_scheduler):
-            monitor = metric_name(trainer.args.metric_for_best_model or "loss")
-            schedule = Schedule(trainer.lr_scheduler, "epoch", monitor=monitor)
+        schedule = Schedule(**schedule_options(trainer))
         self.result.load_parts(checkpoint, trainer.model, optimizer, [schedule])
         trainer.state.global_step = checkpoint.step
         trainer.state.epoch = checkpoint.step / self.steps_per_pass

@@ -30,6 +30,7 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 from convoy_worker.script.trackers import Receiver
+from convoy_worker.state.schedules import follows_metric
 from convoy_worker.training.evaluation import BatchOutputs
 from convoy_worker.training.replica import AUTOCAST_TYPES
 
@@ -66,6 +67,15 @@ def adapt(script: Script, call: TrainerCall, train_loader: Any) -> None:
 def unwrapped(loader: Any) -> Any:
     """The loader that Accelerate has prepared."""
     return getattr(loader, "base_dataloader", loader)
+
+
+def schedule_options(trainer: Any) -> dict[str, Any]:
+    """When the Trainer steps its scheduler, as the fields of a `Schedule`."""
+    scheduler = trainer.lr_scheduler
+    if not follows_metric(scheduler):
+        return {"scheduler": scheduler, "interval": "step"}
+    monitor = metric_name(trainer.args.metric_for_best_model or "loss")
+    return {"scheduler": scheduler, "interval": "epoch", "monitor": monitor}
 
 
 class LossForm:
@@ -134,12 +144,7 @@ class LossForm:
                 hint=self.cure("choose another --lr_scheduler_type, such as reduce_lr_on_plateau"),
                 code=Code.UNSUPPORTED_FEATURE,
             )
-        if isinstance(trainer.lr_scheduler, torch.optim.lr_scheduler.ReduceLROnPlateau):
-            return trainer.optimizer, {
-                "scheduler": trainer.lr_scheduler,
-                "monitor": metric_name(trainer.args.metric_for_best_model or "loss"),
-            }
-        return trainer.optimizer, {"scheduler": trainer.lr_scheduler, "interval": "step"}
+        return trainer.optimizer, schedule_options(trainer)
 
     def cure(self, in_first_edition: str) -> str:
         """The hint for a feature that only the "step" form has."""
