@@ -135,7 +135,7 @@ def test_check_sees_its_own_changes_and_leaves_none(run):
     assert contents() == before
 
 
-def test_duplicate_hook_succeeds_while_the_first_shard_changes_the_same_files(run):
+def test_hook_of_other_rank_succeeds_while_the_first_shard_changes_the_same_files(run):
     with hook_files.discarding_if(True), concurrent.futures.ThreadPoolExecutor(1) as first_shard:
         Path("run/best").mkdir()
         first_shard.submit(os.rename, "run/best", "run/moved").result()
@@ -148,7 +148,7 @@ def test_duplicate_hook_succeeds_while_the_first_shard_changes_the_same_files(ru
     assert Path("run/moved/inner/weights").read_text() == "real"
 
 
-def test_duplicate_hook_that_handles_a_missing_file_gets_the_error(run):
+def test_hook_of_other_rank_that_handles_a_missing_file_gets_the_error(run):
     found = []
     with hook_files.discarding_if(True):
         try:

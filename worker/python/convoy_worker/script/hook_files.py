@@ -88,11 +88,11 @@ def keeping_only_new_files() -> contextlib.AbstractContextManager[None]:
     return in_overlay(None, keeps_new_files=True)
 
 
-def discarding_if(is_duplicate: bool) -> contextlib.AbstractContextManager[None]:
+def discarding_if(is_other_rank: bool) -> contextlib.AbstractContextManager[None]:
     """For hooks in a step that do the same on every rank, of which only rank 0 should write. This
     affects only the calling thread, since the ranks take turns.
     """
-    if not is_duplicate:
+    if not is_other_rank:
         return contextlib.nullcontext()
     return in_overlay(None, keeps_new_files=False, thread=threading.get_ident())
 
@@ -234,16 +234,16 @@ def redirect(name: str, original: Callable[..., Any], /, *arguments: Any, **opti
     # A descriptor of a folder already refers to the overlay.
     if any(options.get(option) is not None for option in FOLDER_OPTIONS):
         return original(*arguments, **options)
-    is_duplicate = threading.get_ident() in Files.overlays
+    is_other_rank = threading.get_ident() in Files.overlays
     accesses = ACCESSES.get(name, (READ,))
     if name == "open" and len(arguments) > 1:
         accesses = (access_for(arguments[1]),)
     elif name == "lstat" and "rmtree" in sys._getframe(2).f_code.co_name:
         # `shutil.rmtree` requires that this is the folder which it opens next.
-        accesses = (Overlay.ensure_folder if is_duplicate else CHANGE,)
-    elif name == "mkdir" and is_duplicate:
+        accesses = (Overlay.ensure_folder if is_other_rank else CHANGE,)
+    elif name == "mkdir" and is_other_rank:
         accesses = (Overlay.ensure_folder,)
-    if is_duplicate and accesses[-1] is OVERWRITE:
+    if is_other_rank and accesses[-1] is OVERWRITE:
         accesses = (*accesses[:-1], Overlay.for_overwriting_anywhere)
     paths = [translate(path, access) for path, access in zip(arguments, accesses, strict=False)]
     try:
@@ -251,7 +251,7 @@ def redirect(name: str, original: Callable[..., Any], /, *arguments: Any, **opti
     except CONFLICTS.get(name, ()) as error:
         is_redirected = any(map(operator.is_not, paths, arguments))
         # A hook that handles the error may be testing for a file, such as a request to stop.
-        if is_duplicate and is_redirected and not caller_expects(error):
+        if is_other_rank and is_redirected and not caller_expects(error):
             return None
         raise
 

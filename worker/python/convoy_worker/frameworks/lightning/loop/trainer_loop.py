@@ -245,8 +245,8 @@ class TrainerLoop:
 
     def writing_once(self) -> contextlib.AbstractContextManager[None]:
         """In a script for one device, every rank passes the test of `is_global_zero`."""
-        is_duplicate = Rank.current.index > 0 and not self.strategy.is_distributed
-        return hook_files.discarding_if(is_duplicate)
+        is_other_rank = Rank.current.index > 0 and not self.strategy.is_distributed
+        return hook_files.discarding_if(is_other_rank)
 
     def end_epoch(self) -> None:
         with contextlib.ExitStack() as stack:
