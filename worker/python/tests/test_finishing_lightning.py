@@ -132,7 +132,8 @@ def test_logger_gets_the_names_of_the_script(project, form):
     assert_like_plain_script(Job(project, source, form))
     file = "logs/lightning_logs/version_0/metrics.csv"
     plain, rest = (Path(folder, file).read_text().splitlines()[0] for folder in ("plain", "rest"))
-    assert rest == plain
+    # Lightning 2.1 orders the columns at random.
+    assert sorted(rest.split(",")) == sorted(plain.split(","))
     for name in set(plain.split(",")) - {"epoch", "step"}:
         assert logged("rest", name)[2::3] == pytest.approx(logged("plain", name)[2::3], abs=1e-5)
 
