@@ -47,7 +47,8 @@ fn check_lightning(environment: &str) {
 
 fn check_hugging_face(environment: &str) {
     let arguments = "--output_dir data/out --per_device_train_batch_size 4 \
-                     --gradient_accumulation_steps 2 --eval_strategy epoch --report_to none";
+                     --gradient_accumulation_steps 2 --eval_strategy epoch --report_to none \
+                     --metric_for_best_model loss";
     let script = include_str!("python/hugging_face_main.py");
     check_trainer(script, arguments, environment);
 }
