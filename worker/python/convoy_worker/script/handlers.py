@@ -59,7 +59,7 @@ def handled_names(file: str, line: int) -> set[str]:
 
 
 def always_raises(handler: ast.ExceptHandler) -> bool:
-    """One that raises only under a condition may be testing `errno`."""
+    """False if the handler can end without raising, as after a test of `errno`."""
     goes_on = (ast.Return, ast.Continue, ast.Break)
     has_exit = any(isinstance(node, goes_on) for node in ast.walk(handler))
     return isinstance(handler.body[-1], ast.Raise) and not has_exit
