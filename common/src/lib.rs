@@ -17,6 +17,7 @@ pub mod digest;
 pub mod document;
 pub mod exit;
 pub mod goodput;
+pub mod hangs;
 pub mod ids;
 pub mod inputs;
 pub mod job_kind;
@@ -51,6 +52,7 @@ pub mod topology;
 pub mod trained;
 pub mod units;
 pub mod user_limits;
+pub mod watch;
 pub mod worker_stage;
 
 pub use nearest::nearest;

@@ -221,6 +221,13 @@ pub struct ElasticSpec {
     /// has to exceed the longest single call, such as a compilation or a script's `summarize`.
     #[garde(range(min = 1, max = 86_400))]
     pub step_timeout_s: u32,
+    /// Replace a hung worker [within seconds](failures.md#learned-timeouts), after a timeout that
+    /// follows from the job's own steps. `step_timeout_s` is then the upper limit. `convoy new`
+    /// writes this key.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub learn_timeouts: bool,
     /// Never continue on hardware or a release whose results differ bitwise from the original's;
     /// wait for a node of the same kind instead. `convoy run` fails in that case and can be resumed
     /// on a matching machine.
@@ -237,6 +244,7 @@ impl Default for ElasticSpec {
             max_workers: 8,
             spares: 0,
             step_timeout_s: 300,
+            learn_timeouts: false,
             same_hardware: false,
         }
     }

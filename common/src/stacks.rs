@@ -8,7 +8,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::ids::WorkerId;
 use crate::units::id_ranges;
@@ -26,7 +26,7 @@ const MAX_FRAMES_BYTES: usize = 4 << 10;
 const MAX_ACTIVITIES: usize = 4;
 
 /// What a worker, or one of its data loader processes, is currently executing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessStack {
     pub is_loader: bool,
     /// What the process is doing, as a phrase that follows "it is": "reading training sample 17".
@@ -45,6 +45,15 @@ impl ProcessStack {
             activity: activity.into(),
             ..Self::default()
         }
+    }
+
+    /// Whether the innermost call is in the job's own code. A process that only waits for another
+    /// is usually inside a library instead.
+    #[must_use]
+    pub fn is_in_own_line(&self) -> bool {
+        // An absolute path is outside the job's code.
+        let innermost = self.frames.lines().next().unwrap_or_default();
+        !self.location.starts_with('/') && innermost.strip_prefix("at ") == Some(&self.location)
     }
 
     /// One clause, such as "worker 0 is at train.py, line 7, in loss (in step 9)".

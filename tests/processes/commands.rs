@@ -4,6 +4,7 @@ mod lab;
 mod outages;
 mod packages;
 mod torchrun;
+mod watch;
 
 use convoy_common::command::LOST_NODE_TIMEOUT;
 use harness::{Site, eventually_within, signal};

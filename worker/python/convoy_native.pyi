@@ -112,6 +112,15 @@ def die_with_parent(parent: int) -> None:
 def set_activity(text: str) -> str:
     """Sets what `convoy stack` shows as this process's work, and returns the previous text."""
 
+def set_compiling(is_compiling: bool) -> None:
+    """A compilation has a timeout of its own."""
+
+def set_validating() -> None:
+    """Gives the rest of the current step the timeout of an evaluation."""
+
+def set_waiting_for_batch(is_waiting: bool) -> None:
+    """While the job is loading, a wait for a batch has a timeout of its own."""
+
 def list_samples(is_training: bool, indexes: list[int]) -> str:
     """Names a batch's samples for a message."""
 

@@ -134,6 +134,7 @@ impl ModelCluster {
             has_certificate: true,
             accepts_large_messages: true,
             newest_edition: 0,
+            detects_hangs: false,
         };
         self.apply(Command::RegisterNode {
             agent: Self::agent(node),

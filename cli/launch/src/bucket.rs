@@ -263,6 +263,7 @@ pub fn is_same_job(json: &str, spec: &JobSpec, folder: &Path) -> bool {
         spec.checkpoints.every_minutes = None;
         spec.elastic.spares = 0;
         spec.elastic.step_timeout_s = 0;
+        spec.elastic.learn_timeouts = false;
         Some(spec)
     };
     let own = spec.to_json().ok().and_then(|json| essence(&json));

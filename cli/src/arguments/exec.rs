@@ -59,6 +59,17 @@ pub(crate) struct CommandFlags {
     /// Maximum number of times to restart all processes after one fails.
     #[arg(long, alias = "max_restarts", value_name = "N", default_value_t = 0)]
     pub(crate) max_restarts: u32,
+    /// Observe the program's PyTorch optimizer steps: show their number and speed, report stalls,
+    /// and answer `convoy stack`.
+    #[arg(long)]
+    pub(crate) watch: bool,
+    /// Stop a run that hangs, and count that as a failure for --max-restarts. Implies --watch.
+    #[arg(long)]
+    pub(crate) fail_on_hang: bool,
+    /// The longest time without progress before a run counts as hung. Implies --watch.
+    /// Default: 300.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=86_400))]
+    pub(crate) step_timeout: Option<u32>,
     /// Declare that the command continues from its own checkpoint, so it may be paused and
     /// preempted.
     #[arg(long)]

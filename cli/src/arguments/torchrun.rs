@@ -43,6 +43,7 @@ const REPLACED_OPTIONS: [(&str, &str); 22] = [
 #[command(infer_long_args = true, args_override_self = true)]
 #[command(
     mut_arg("extra", |flag| flag.alias("ex")),
+    mut_arg("files_in", |flag| flag.alias("f")),
     mut_arg("log-dir", |flag| flag.aliases(["log-", "log_"])),
     mut_arg("priority", |flag| flag.aliases(["pr", "pri"]))
 )]

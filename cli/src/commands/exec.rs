@@ -11,7 +11,7 @@ use convoy_cli::failure::{EXIT_FAILURE, UsageError, diagnose, emit};
 use convoy_cli::inputs::InputUploader;
 use convoy_cli::{Interrupt, Interrupts};
 use convoy_client::JobsClient;
-use convoy_common::diagnostic::{Diagnostic, Severity};
+use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
 use convoy_common::spec::{CommandSpec, JobSpec, PackagesSpec};
@@ -62,6 +62,9 @@ pub(super) async fn run_command(
 ) -> anyhow::Result<ExitCode> {
     command.max_restarts = flags.max_restarts;
     command.resumable = flags.resumable;
+    command.watch = flags.watch;
+    command.fail_on_hang = flags.fail_on_hang;
+    command.step_timeout_s = flags.step_timeout;
     command.restart_arguments.clone_from(&flags.restart_arg);
     let subcommand = if command.torchrun { "torchrun" } else { "exec" };
     let name = flags
@@ -217,7 +220,8 @@ fn report_end(view: &v1::JobView, local: &LocalCommand) -> ExitCode {
         failure.hints.insert(0, hint);
     }
     // A worker's last lines were just shown, unless it never started, which a pid of 0 means.
-    if view.workers.iter().all(|worker| worker.pid != 0) {
+    // The trace of a hang has the stacks instead.
+    if failure.code != Code::WORKER_HUNG && view.workers.iter().all(|worker| worker.pid != 0) {
         failure.place_mut().trace = None;
     }
     emit(&about_job(id, failure));

@@ -53,6 +53,9 @@ const DEFAULT_WORKERS: u32 = 2;
 /// Job names derived from longer folder names are truncated.
 const MAX_NAME_BYTES: usize = 40;
 
+/// The line of `[elastic]` that every new spec has.
+const LEARN_TIMEOUTS: &str = "learn_timeouts = true   # replace a hung worker within seconds\n";
+
 /// Finds the images, writes the spec if they can be trained on, and prints the next steps.
 pub(crate) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     if flags::is_script(arguments)? {

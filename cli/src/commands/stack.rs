@@ -6,16 +6,18 @@ use anyhow::ensure;
 use convoy_cli::failure::emit;
 use convoy_cli::formatting::{count, one_line, printable_lines};
 use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::job_kind::JobKind;
 use convoy_output::print_line;
-use convoy_status::JobState;
+use convoy_status::{JobState, JobViewKind};
 
 use super::block_on;
 use crate::arguments::{JobReportArguments, OutputFormat};
-use crate::job_locator::{LocatedJob, needs_steps};
+use crate::job_locator::LocatedJob;
 
 pub(crate) fn stack(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> {
     let job = &arguments.job;
     let read = async |located: &LocatedJob| {
+        require_stacks(located)?;
         let no_workers = Diagnostic::error(
             Code::JOB_STATE,
             format!(
@@ -30,7 +32,7 @@ pub(crate) fn stack(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> 
         ensure!(!stacks.groups.is_empty(), no_workers);
         Ok(stacks)
     };
-    let stacks = block_on(arguments.locator.with_job(job, needs_steps(read)))?;
+    let stacks = block_on(arguments.locator.with_job(job, read))?;
     match arguments.output {
         OutputFormat::Table => {
             for group in &stacks.groups {
@@ -47,4 +49,16 @@ pub(crate) fn stack(arguments: &JobReportArguments) -> anyhow::Result<ExitCode> 
         emit(&Diagnostic::note(format!("{omitted} omitted")));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn require_stacks(job: &LocatedJob) -> Result<(), Diagnostic> {
+    match job.view.kind() {
+        JobKind::Training => Ok(()),
+        JobKind::Command(command) if command.watched => Ok(()),
+        JobKind::Command(_) => {
+            let headline = format!("job {} is a plain command that is not watched", job.id);
+            let error = Diagnostic::error(Code::WRONG_JOB_KIND, headline);
+            Err(error.hint("start it with --watch to see its stacks"))
+        }
+    }
 }

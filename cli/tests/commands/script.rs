@@ -108,6 +108,7 @@ fn new_checks_and_writes_the_second_edition_unless_told_otherwise() {
         let checked = project.dir.json("checked.json");
         assert_eq!(checked["python"]["edition"].as_u64(), edition);
         let spec = JobSpec::parse(&project.spec_text(), "train.toml").unwrap();
+        assert!(spec.elastic.learn_timeouts);
         assert_eq!(spec.python.unwrap().later_edition().map(u64::from), edition);
     }
 }

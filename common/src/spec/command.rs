@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::python::MAX_ARGUMENTS;
 use super::training::one;
-use super::{CheckpointSpec, JobSpec, TrainingSpec};
+use super::{CheckpointSpec, JobSpec, TrainingSpec, is_default};
 use crate::document::file_path;
 use crate::job_kind::JobKind;
 use crate::limits::MAX_SLOTS;
@@ -82,6 +82,22 @@ pub struct CommandSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[garde(length(max = MAX_ARGUMENTS))]
     pub restart_arguments: Vec<String>,
+    /// [Observe the optimizer steps](../how-to/run-any-command.md#watch-the-steps) of a PyTorch
+    /// program, to show its speed and report stalls.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub watch: bool,
+    /// Stop a run that hangs, and count that as a failure for `max_restarts`. Implies `watch`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
+    #[garde(skip)]
+    pub fail_on_hang: bool,
+    /// The most seconds without progress before a run counts as hung. Implies `watch`.
+    /// Default: 300.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1, max = 86_400))]
+    pub step_timeout_s: Option<u32>,
 }
 
 impl CommandSpec {
@@ -97,7 +113,15 @@ impl CommandSpec {
             max_restarts: 0,
             resumable: false,
             restart_arguments: Vec::new(),
+            watch: false,
+            fail_on_hang: false,
+            step_timeout_s: None,
         }
+    }
+
+    #[must_use]
+    pub fn is_watched(&self) -> bool {
+        self.watch || self.fail_on_hang || self.step_timeout_s.is_some()
     }
 
     /// The processes that each worker starts.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The restarts and the result of a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct CommandStatus {
     /// How many times it was restarted after a failure.
     pub restarts: u32,
@@ -20,6 +20,13 @@ pub struct CommandStatus {
     /// The exit code of the first process that failed, 0 on success, or 124 at the time limit;
     /// otherwise null.
     pub exit_code: Option<u32>,
+    /// Whether its optimizer steps are observed.
+    #[serde(default)]
+    pub watched: bool,
+    /// The optimizer steps of a watched command's latest run; null until they are known.
+    pub steps: Option<u64>,
+    /// Null unless a watched command is making steps.
+    pub steps_per_second: Option<f32>,
 }
 
 /// Gives the protobuf view of a job the method `kind`, since `convoy-proto` has only types.
@@ -42,6 +49,9 @@ impl From<v1::CommandView> for CommandStatus {
             resumable: view.is_resumable,
             slots_per_worker: view.slots_per_worker,
             exit_code: view.exit_code,
+            watched: view.is_watched,
+            steps: view.steps,
+            steps_per_second: view.steps_per_second,
         }
     }
 }

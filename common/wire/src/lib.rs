@@ -8,6 +8,7 @@ pub mod command;
 pub mod diagnostic;
 pub mod epoch;
 pub mod exit;
+pub mod hangs;
 pub mod inputs;
 pub mod logged_values;
 pub mod metrics;

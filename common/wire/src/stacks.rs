@@ -8,6 +8,15 @@ use convoy_proto::v1;
 /// because an oversized message would end the worker's session with the coordinator.
 #[must_use]
 pub fn heartbeat(stacks: Vec<ProcessStack>) -> v1::Heartbeat {
+    v1::Heartbeat {
+        stacks: Some(process_stacks(stacks)),
+        ..Default::default()
+    }
+}
+
+/// Truncates the stacks to their limits.
+#[must_use]
+pub fn process_stacks(stacks: Vec<ProcessStack>) -> v1::ProcessStacks {
     let convert = |stack: ProcessStack| v1::ProcessStack {
         is_loader: stack.is_loader,
         activity: stack.activity,
@@ -15,10 +24,7 @@ pub fn heartbeat(stacks: Vec<ProcessStack>) -> v1::Heartbeat {
         frames: stack.frames,
     };
     let processes = limited(stacks).into_iter().map(convert).collect();
-    v1::Heartbeat {
-        stacks: Some(v1::ProcessStacks { processes }),
-        ..Default::default()
-    }
+    v1::ProcessStacks { processes }
 }
 
 #[must_use]

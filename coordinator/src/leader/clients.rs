@@ -19,6 +19,7 @@ use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command, CommandResult, Outcome};
 use tokio::sync::watch;
 
+use super::error::KeyTooNew;
 use super::jobs::may_move;
 use super::proposals::Waiter;
 use super::sessions::Sessions;
@@ -99,11 +100,8 @@ impl<L: Log> Leader<L> {
                     workers,
                     request,
                 } = *submission;
-                // The state would refuse it too, but without naming the key, which `convoy new`
-                // writes unasked.
-                let committed = self.cluster.version();
-                if spec.edition().is_some() && committed < ClusterVersion::EDITIONS {
-                    return reply.send(Err(LeaderError::EditionTooNew { committed }));
+                if let Some(refusal) = KeyTooNew::find(&spec, self.cluster.version()) {
+                    return reply.send(Err(LeaderError::KeyTooNew(refusal)));
                 }
                 let command = Command::SubmitJob {
                     spec,

@@ -5,6 +5,7 @@ use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
 use convoy_consensus::ProposalError;
 use convoy_state_machine::job::Job;
+use convoy_state_machine::spec::StoredSpec;
 use convoy_state_machine::time::Seconds;
 use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Outcome, Rejection};
@@ -16,8 +17,8 @@ use crate::replication::Directory;
 pub(crate) enum LeaderError {
     #[error(transparent)]
     State(Rejection),
-    #[error("{}", edition_refusal(*.committed))]
-    EditionTooNew { committed: ClusterVersion },
+    #[error("{}", .0.diagnostic())]
+    KeyTooNew(KeyTooNew),
     #[error("there is no job {job}")]
     NoSuchJob { job: JobId },
     #[error(
@@ -107,14 +108,54 @@ pub(crate) enum LeaderError {
     ShuttingDown,
 }
 
-fn edition_refusal(committed: ClusterVersion) -> Diagnostic {
-    let headline = format!(
-        "python.edition needs cluster version {} (current version: {committed})",
-        ClusterVersion::EDITIONS
-    );
-    Diagnostic::error(Code::OLD_VERSION, headline)
-        .hint("upgrade any coordinator that runs an older release")
-        .hint("or submit the job with --set python.edition=1")
+/// A spec has a key that the cluster's version does not support yet. The state would refuse it too,
+/// but without naming the key, which `convoy new` may have written unasked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeyTooNew {
+    key: &'static str,
+    /// How to submit the job without it.
+    cure: &'static str,
+    needed: ClusterVersion,
+    committed: ClusterVersion,
+}
+
+impl KeyTooNew {
+    pub(super) fn find(spec: &StoredSpec, committed: ClusterVersion) -> Option<Self> {
+        let refusal = |key, cure, needed| {
+            (committed < needed).then_some(Self {
+                key,
+                cure,
+                needed,
+                committed,
+            })
+        };
+        if spec.edition().is_some() {
+            let cure = "with --set python.edition=1";
+            refusal("python.edition", cure, ClusterVersion::EDITIONS)
+        } else if spec.is_watched() {
+            let cure = "without --watch";
+            refusal("command.watch", cure, ClusterVersion::LEARNED_TIMEOUTS)
+        } else if spec.learns_timeouts() {
+            let cure = "with --set elastic.learn_timeouts=false";
+            refusal(
+                "elastic.learn_timeouts",
+                cure,
+                ClusterVersion::LEARNED_TIMEOUTS,
+            )
+        } else {
+            None
+        }
+    }
+
+    fn diagnostic(&self) -> Diagnostic {
+        let headline = format!(
+            "{} needs cluster version {} (current version: {})",
+            self.key, self.needed, self.committed
+        );
+        Diagnostic::error(Code::OLD_VERSION, headline)
+            .hint("upgrade any coordinator that runs an older release")
+            .hint(format!("or submit the job {}", self.cure))
+    }
 }
 
 impl LeaderError {
@@ -123,8 +164,8 @@ impl LeaderError {
         if let Self::NoSuchJob { job } = self {
             return Some(Rejection::UnknownJob { job: job.clone() }.diagnostic());
         }
-        if let Self::EditionTooNew { committed } = self {
-            return Some(edition_refusal(*committed));
+        if let Self::KeyTooNew(refusal) = self {
+            return Some(refusal.diagnostic());
         }
         let Self::State(rejection) = self else {
             return None;

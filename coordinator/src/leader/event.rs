@@ -179,6 +179,11 @@ pub(crate) enum AgentReport {
         job: JobId,
         newest: Option<Box<Checkpoint>>,
     },
+    /// The stacks of a watched command's worker.
+    Stacks {
+        worker: WorkerRef,
+        stacks: Vec<ProcessStack>,
+    },
     Inputs(InputReport),
     Cleaned {
         request: u64,
@@ -231,6 +236,7 @@ pub(crate) enum AgentDirective {
     Inputs(InputOrders),
     Clean(super::CleanDirective),
     ClearFaults,
+    ReportStacks(WorkerRef),
 }
 
 #[derive(Debug)]
@@ -264,6 +270,10 @@ pub(crate) enum WorkerReport {
     },
     /// The worker has made progress in loading its job.
     Loading,
+    /// The worker is still loading, and has waited this long for a batch.
+    BatchWait {
+        ms: u64,
+    },
     DataWait(String),
     Stacks(Vec<ProcessStack>),
     NotFinite(Box<NotFiniteStep>),

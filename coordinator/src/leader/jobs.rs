@@ -20,6 +20,7 @@ mod encryption;
 mod ending;
 mod evictions;
 mod exit_errors;
+mod first_batches;
 mod gpu_usage;
 mod hangs;
 mod hardware;
@@ -30,6 +31,7 @@ mod recovery;
 mod reports;
 mod restores;
 mod results;
+mod retention;
 mod runs;
 mod spares;
 mod stacks;
@@ -37,16 +39,15 @@ mod stalls;
 mod startup;
 mod stragglers;
 mod switch;
+mod watch;
 mod workers;
 
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::WorkerRef;
 use convoy_common::job_kind::JobKind;
-use convoy_state_machine::backups::{COPIES, healthy_holders};
 use convoy_state_machine::cause::{Cause, Evidence, GracePeriods};
 use convoy_state_machine::job::{HangCount, Job, JobPhase};
 use convoy_state_machine::records::Progress;
-use convoy_state_machine::retention::expired_checkpoints;
 use convoy_state_machine::runs::enforce_time_limit;
 use convoy_state_machine::scheduler::Plan;
 use convoy_state_machine::view::{LiveInputs, LiveState};
@@ -64,6 +65,7 @@ use data_waits::DataWaits;
 use encryption::RingPolicy;
 use ending::Ending;
 use exit_errors::ExitErrors;
+use first_batches::FirstBatches;
 use gpu_usage::GpuUsage;
 use hardware::HardwareWait;
 use losses::LossTracker;
@@ -71,10 +73,12 @@ use progress::LiveProgress;
 use recovery::Recovery;
 use restores::FailedRestore;
 use results::PendingResults;
+use retention::release_checkpoint;
 use stacks::StackRequest;
 use stalls::StallWatch;
 use stragglers::StragglerDetector;
 use switch::Switch;
+use watch::CommandWatch;
 
 pub(crate) use activity::Activity;
 pub(crate) use collective::BreakReport;
@@ -99,6 +103,9 @@ pub(super) struct LiveJob {
     data_waits: DataWaits,
     gpus: GpuUsage,
     stalls: StallWatch,
+    first_batches: FirstBatches,
+    /// The optimizer steps of a watched command.
+    watch: CommandWatch,
     /// The count since this leader saw a hang. Older cluster versions store none in the state.
     hangs: Option<HangCount>,
     /// The newest request for the workers' stacks, with its answers.
@@ -169,7 +176,7 @@ impl LiveJob {
     fn record_timeouts(&mut self, cx: &mut JobContext<'_>) {
         let overdue = match cx.job.phase {
             JobPhase::Forming => {
-                let late = self.late_workers(cx);
+                let late = self.late_workers(cx).or_else(|| self.hung_first_batch(cx));
                 late.or_else(|| self.overdue_failure(cx).map(Cause::CoordinatorDecision))
             }
             JobPhase::Training => self
@@ -342,6 +349,7 @@ impl LiveJob {
             data_wait: self.data_waits.view(job, &self.activities).as_ref(),
             gpus: self.gpus.view(job).as_ref(),
             stall: self.stalls.view(),
+            watched: self.watch.furthest(job),
             ring: self.ring.view(job, sessions, &self.activities).as_ref(),
             write_errors: &self.ending.write_errors(job),
             progress: self.progress.newest(),
@@ -357,43 +365,4 @@ impl LiveJob {
             },
         })
     }
-}
-
-/// Returns the command that releases a checkpoint for deletion, if there is one that is neither in
-/// use nor kept by the spec's retention rule.
-fn release_checkpoint(cx: &JobContext<'_>) -> Option<Command> {
-    if !cx.survives_worker_loss() {
-        return None;
-    }
-    let job = cx.job;
-    let newest = job.newest_generation()?;
-    // Keep the restored checkpoint until a generation has started: its members may be reading it.
-    let restored = job.last_rollback().map(|point| point.start);
-    let is_starting = newest.restored.is_some() || !newest.started;
-    let restored = restored.filter(|_| is_starting);
-    let retention = job.spec.retention()?;
-    // Keep the newest checkpoint that passed the checks for silent corruption, while the job may
-    // have to roll back to it.
-    let verified = job.restorable_checkpoint(job.verified);
-    let verified = verified.filter(|_| job.final_checkpoint().is_none());
-    let in_use = restored
-        .into_iter()
-        .chain(verified.map(|candidate| candidate.key.step));
-    let in_use = in_use.chain(cx.copies.steps_being_copied(job));
-    // Keep the newest fully replicated one, or losing a node while a newer one is being copied
-    // could lose them all. A checkpoint without holders is in a shared folder and needs no copies.
-    let replicated = job.checkpoints.iter().rfind(|checkpoint| {
-        checkpoint.manifest_written
-            && (checkpoint.holders.is_empty()
-                || healthy_holders(cx.cluster, job, checkpoint).count() >= COPIES)
-    });
-    // Once the final checkpoint exists, that one is needed only while a copy is under way.
-    let replicated =
-        replicated.filter(|_| job.final_checkpoint().is_none() || cx.copies.is_busy(&job.id));
-    let in_use = in_use.chain(replicated.map(|checkpoint| checkpoint.key.step));
-    let expired = expired_checkpoints(&job.checkpoints, &job.evaluations, retention, in_use);
-    expired.first().map(|key| Command::ReleaseCheckpoint {
-        job: job.id.clone(),
-        step: key.step,
-    })
 }

@@ -1,10 +1,12 @@
 //! Handles the load reports in agents' heartbeats, which carry node faults, requests to restart
-//! workers, and GPU usage.
+//! workers, GPU usage, and the steps of watched commands.
 //!
 //! Every report repeats the agent's current faults and requests, so none is lost when the leader
 //! changes.
 
 use convoy_common::ids::{NodeId, WorkerRef};
+use convoy_common::stacks::ProcessStack;
+use convoy_common::watch::WatchedSteps;
 use convoy_state_machine::Command;
 use convoy_state_machine::version::ClusterVersion;
 
@@ -31,6 +33,7 @@ pub(crate) struct WorkerLoad {
     pub(crate) worker: WorkerRef,
     pub(crate) gpus: Option<WorkerGpus>,
     pub(crate) restart_reason: Option<String>,
+    pub(crate) steps: Option<WatchedSteps>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,8 +114,28 @@ impl<L: Log> Leader<L> {
             && assigned.restart_reason.is_none()
             && self.cluster.version() >= ClusterVersion::WORKER_RESTARTS
         {
+            let worker = worker.clone();
             let command = Command::RestartWorker { worker, reason };
             self.proposals.propose(command, Waiter::Nobody);
+        }
+        if let Some(steps) = load.steps.filter(|_| job.spec.is_watched())
+            && let Some((live, mut cx)) = self.job_context(&worker.job)
+        {
+            live.record_steps(&mut cx, &worker, steps);
+        }
+    }
+
+    pub(super) fn on_command_stacks(
+        &mut self,
+        node: &NodeId,
+        worker: &WorkerRef,
+        stacks: Vec<ProcessStack>,
+    ) {
+        let current = self.cluster.current_worker(worker);
+        if current.is_ok_and(|(_, assigned)| assigned.node == *node)
+            && let Some((live, mut cx)) = self.job_context(&worker.job)
+        {
+            live.on_stacks(&mut cx, worker, stacks);
         }
     }
 }

@@ -184,6 +184,7 @@ impl<L: Log> Leader<L> {
             AgentReport::CheckpointFound { job, newest } => {
                 self.on_checkpoint_found(agent, job, newest)
             }
+            AgentReport::Stacks { worker, stacks } => self.on_command_stacks(node, &worker, stacks),
             AgentReport::Inputs(report) => self.on_input_report(node, session, &report),
             AgentReport::Leaving { reason } => {
                 self.sessions

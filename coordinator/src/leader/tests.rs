@@ -35,6 +35,7 @@ mod startup_failures;
 mod stragglers;
 mod switch;
 mod uploads;
+mod watch;
 
 use convoy_common::ids::{Attempt, Generation, WorkerId};
 use convoy_common::released_text;

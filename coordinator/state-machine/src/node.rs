@@ -85,6 +85,9 @@ pub struct NodeOffer {
     /// The newest `python.edition` that its agent knows; 0 if the agent predates that key.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub newest_edition: u32,
+    /// Whether its agent knows `elastic.learn_timeouts` and `command.watch`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub detects_hangs: bool,
 }
 
 impl NodeOffer {

@@ -56,6 +56,10 @@ pub struct StoredSpec {
     /// Whether it is a fork with other batches than one of its ancestors.
     #[serde(default, skip_serializing_if = "is_default")]
     has_batch_changes: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    learns_timeouts: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    fails_on_hang: bool,
     /// The history of an earlier job that this job continues from a bucket. It is set only in the
     /// submission; the new job then takes the history over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -93,13 +97,15 @@ impl StoredSpec {
             }
         };
         let fork = spec.fork.as_ref();
+        let watched = spec.command.as_ref().filter(|command| command.is_watched());
+        let watch_timeout_s = watched.and_then(|command| command.step_timeout_s);
         Ok(Self {
             json: spec.to_json()?.into(),
             name: spec.name.clone(),
             bounds: spec.worker_bounds(),
             epochs,
             retention: Some(retention),
-            step_timeout_s: Some(spec.elastic.step_timeout_s),
+            step_timeout_s: Some(watch_timeout_s.unwrap_or(spec.elastic.step_timeout_s)),
             same_hardware: spec.elastic.same_hardware,
             uploads: spec.inputs.clone(),
             inherited_epochs: fork.map(|fork| fork.proven_epochs),
@@ -110,6 +116,8 @@ impl StoredSpec {
             edition: spec.python.as_ref().and_then(PythonSpec::later_edition),
             runs_trainer_loop: spec.runs_trainer_loop(),
             has_batch_changes: fork.is_some_and(|fork| !fork.batch_changes.is_empty()),
+            learns_timeouts: spec.elastic.learn_timeouts || watched.is_some(),
+            fails_on_hang: watched.is_some_and(|command| command.fail_on_hang),
             continues: None,
         })
     }
@@ -144,6 +152,25 @@ impl StoredSpec {
     pub fn step_timeout_ms(&self) -> Option<u64> {
         self.step_timeout_s
             .map(|seconds| u64::from(seconds) * 1_000)
+    }
+
+    /// Whether it has `elastic.learn_timeouts`, or is a watched command. Older agents can't read
+    /// such a spec.
+    #[must_use]
+    pub fn learns_timeouts(&self) -> bool {
+        self.learns_timeouts
+    }
+
+    /// Whether it is a command whose optimizer steps are observed.
+    #[must_use]
+    pub fn is_watched(&self) -> bool {
+        self.command.is_some() && self.learns_timeouts
+    }
+
+    /// Whether it is a watched command whose run fails if it hangs.
+    #[must_use]
+    pub fn fails_on_hang(&self) -> bool {
+        self.fails_on_hang
     }
 
     /// Whether the job must not move to hardware whose results are not bit-identical.

@@ -204,6 +204,9 @@ impl ClusterVersion {
     pub const EDITIONS: Self = Self(8);
     /// A fork can have other batches than its parent.
     pub const BATCH_CHANGES: Self = Self(8);
+    /// Jobs can learn their timeouts, commands can be watched, and a node's offer says whether its
+    /// agent knows that.
+    pub const LEARNED_TIMEOUTS: Self = Self(8);
 }
 
 impl Default for ClusterVersion {

@@ -403,6 +403,12 @@ pub const TARGETS: [Target; 53] = [
         stacks::stack_seeds,
     ),
     new_target(
+        "watch",
+        "what the observer in a watched command reports; its stacks fit into a heartbeat",
+        stacks::fuzz_process_report,
+        stacks::process_report_seeds,
+    ),
+    new_target(
         "network",
         "what stands in a user's network file; what is read refers to nothing that is not there",
         networks::fuzz_network,

@@ -3,6 +3,7 @@
 use convoy_common::ids::WorkerId;
 use convoy_common::stacks::python::parse_dump;
 use convoy_common::stacks::{ProcessStack, group};
+use convoy_common::watch::{ProcessReport, WatchedSteps, describe_steps, worker_stacks};
 use convoy_wire::stacks::{heartbeat, parse_process_stacks};
 use prost::Message as _;
 
@@ -34,4 +35,25 @@ pub(crate) fn stack_seeds() -> Vec<Vec<u8>> {
         File \"<convoy_worker.script>\", line ??? in call\n";
     let two_threads = format!("Current thread 0x02:\n  <no Python frame>\n\n{thread}");
     vec![two_threads.into_bytes(), thread.repeat(40).into_bytes()]
+}
+
+pub(crate) fn fuzz_process_report(bytes: &[u8]) {
+    let Ok(report) = serde_json::from_slice::<ProcessReport>(bytes) else {
+        return;
+    };
+    let steps = WatchedSteps::default().updated([&report, &report]);
+    assert!(!describe_steps(steps.steps, steps.speed()).contains('\n'));
+    let python = parse_dump(&report.dump, "/code", |_, _| None);
+    let stacks = worker_stacks([(&report, python.clone()), (&report, python)]);
+    assert_eq!(stacks.len(), 1);
+    assert!(heartbeat(stacks).encoded_len() < MAX_HEARTBEAT_BYTES);
+}
+
+pub(crate) fn process_report_seeds() -> Vec<Vec<u8>> {
+    let report = serde_json::json!({
+        "thread": 7, "rank": 1, "is_fork": false, "steps": 12, "steps_per_second": 2.5,
+        "moves": u64::MAX, "is_compiling": false,
+        "dump": "  File \"/code/train.py\", line 7 in main\n",
+    });
+    vec![report.to_string().into_bytes()]
 }

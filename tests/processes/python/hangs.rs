@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use harness::Run;
-use harness::python::ScriptJob;
+use harness::python::{ScriptJob, assert_same_results};
 
 const RUN: &str = "run train.toml --set elastic.step_timeout_s=4 --set training.data_threads=1";
 
@@ -154,4 +154,44 @@ def evaluate(model, batch, progress):
     fs::remove_file(job.path("brake")).unwrap();
     let outcome = run.wait();
     assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+}
+
+#[test]
+#[ignore = "waits for a learned timeout, and for slow work that is no hang"]
+fn long_learned_timeout_ends_a_hang_but_no_compilation_or_evaluation() {
+    let code = "
+import os, time
+def slow_backend(graph, inputs):
+    time.sleep(13)
+    return graph.forward
+def loss(model, batch, progress):
+    points, labels, indexes = batch
+    if progress.step == 7 and os.path.exists('brake'):
+        os.remove('brake')
+        torch.compile(lambda x: x + 1, backend=slow_backend)(points)
+    if progress.step == 13 and os.path.exists('data/hang'):
+        os.remove('data/hang')
+        time.sleep(1000)
+    return nn.functional.cross_entropy(model(points, indexes), labels, reduction='none')
+quick_evaluate = evaluate
+def evaluate(model, batch, progress):
+    if progress.epoch == 1 and os.path.exists('data/slow'):
+        os.remove('data/slow')
+        time.sleep(13)
+    return quick_evaluate(model, batch)";
+    let Some(job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    let flags = "--workers 1 --set elastic.learn_timeouts=true";
+    let undisturbed = job.train(flags);
+    fs::create_dir_all(job.path("data")).unwrap();
+    for file in ["brake", "data/slow", "data/hang"] {
+        job.write(file, "");
+    }
+    assert_same_results(&job.train(flags), &undisturbed);
+    let events = job.expect("events --job train-2", 0, &["time.sleep(1000)"]);
+    let evictions = events.lines().filter(|line| line.contains("evicted"));
+    let evictions = Vec::from_iter(evictions);
+    assert_eq!(evictions.len(), 1, "{events}");
+    assert!(evictions[0].contains("after step 13"), "{events}");
 }

@@ -5,6 +5,7 @@
 mod exits_file;
 mod master_port;
 mod process_marker;
+mod watched;
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -18,6 +19,7 @@ use convoy_common::command::{EarlierFiles, Rendezvous, STOP_GRACE};
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{JobId, WorkerId, WorkerRef};
+use convoy_common::spec::CommandSpec;
 use convoy_inputs::StagedCode;
 use convoy_process::sibling_binary;
 use convoy_session::agent::{Assignment, ExitReport};
@@ -30,12 +32,15 @@ use crate::folders::JobFolders;
 use crate::gpus::GpuLease;
 use crate::inputs::Inputs;
 use crate::interface::interface_name;
-use crate::supervisor::{FailureReport, Plan, SUPERVISOR_ARGUMENT, has_worker_succeeded};
+use crate::supervisor::{
+    FailureReport, Plan, SUPERVISOR_ARGUMENT, WatchFiles, has_worker_succeeded,
+};
 use crate::worker_process::{DataPlane, WorkerContext};
 pub(crate) use exits_file::ExitsFile;
 use master_port::MasterPort;
 pub(crate) use process_marker::kill_orphans;
 use process_marker::{MARKER_VARIABLE, ProcessMarker};
+pub(crate) use watched::WatchedWorkers;
 
 /// How long a supervisor may take to stop: a little longer than the grace period of its ranks.
 pub(crate) const SUPERVISOR_GRACE: Duration = STOP_GRACE.saturating_add(Duration::from_secs(5));
@@ -89,6 +94,7 @@ impl RendezvousTable {
 pub(crate) struct SupervisedCommand {
     plan: Plan,
     master_port: Option<MasterPort>,
+    is_watched: bool,
 }
 
 impl SupervisedCommand {
@@ -123,7 +129,12 @@ impl SupervisedCommand {
         } else {
             plan.rendezvous.master_port = context.rendezvous.wait_for_port(worker).await;
         }
-        Ok(Self { plan, master_port })
+        let command = folders.spec.command.as_ref();
+        Ok(Self {
+            plan,
+            master_port,
+            is_watched: command.is_some_and(CommandSpec::is_watched),
+        })
     }
 
     /// Builds the command that starts the supervisor. It gets neither the worker's token nor the
@@ -153,11 +164,17 @@ impl SupervisedCommand {
         self.master_port.as_ref().map(|port| port.number)
     }
 
+    /// `None` unless the command is watched.
+    pub(crate) fn watch_files(&self) -> Option<WatchFiles> {
+        self.is_watched.then(|| WatchFiles::new(&self.plan))
+    }
+
     /// Kills the worker's leftover processes, blocks until they are gone, and returns what the
     /// supervisor has recorded of the result. Call it when the supervisor has ended. If the
     /// supervisor was killed, its ranks died with it, but their children may not have.
     pub(crate) fn finish(self) -> Option<RecordedResult> {
         self.marker().kill_processes();
+        self.watch_files().iter().for_each(watched::remove);
         if has_worker_succeeded(&self.plan) {
             return Some(RecordedResult::Success);
         }

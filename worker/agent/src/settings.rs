@@ -20,7 +20,7 @@ use convoy_proto::{PROTOCOL_VERSION, v1};
 
 use crate::agent::Listeners;
 use crate::arguments::RunAccess;
-use crate::commands::RendezvousTable;
+use crate::commands::{RendezvousTable, WatchedWorkers};
 use crate::confinement::{Confinement, CredentialFiles};
 use crate::folders::Folders;
 use crate::gpus::{Gpus, PeerAccess};
@@ -174,6 +174,7 @@ fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v
         // Capabilities that older agents lack.
         accepts_large_messages: true,
         newest_edition: PythonSpec::NEWEST_EDITION,
+        detects_hangs: true,
         cleans: true,
         verifies_copies: true,
         cancels_uploads: true,
@@ -250,6 +251,7 @@ fn worker_context(
         python: config.python.clone(),
         environments: config.environments.clone(),
         rendezvous: RendezvousTable::default(),
+        watched: WatchedWorkers::default(),
         disk_histories: DiskHistories::default(),
         limits: NodeLimits::new(config, slots),
         memory_share_bytes: crate::memory::share_bytes(config.worker_memory_limit_mib, slots),

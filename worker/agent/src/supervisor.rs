@@ -11,6 +11,7 @@ mod output;
 mod ranks;
 mod success_markers;
 mod variables;
+mod watch;
 mod working_folder;
 
 use std::path::PathBuf;
@@ -30,6 +31,8 @@ use serde::{Deserialize, Serialize};
 
 use ranks::{Outcome, Ranks};
 pub(crate) use success_markers::has_worker_succeeded;
+use watch::Watch;
+pub(crate) use watch::WatchFiles;
 pub(crate) use working_folder::fill as fill_working_folder;
 
 use crate::tied_process;
@@ -131,14 +134,7 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
         eprint_line("convoy: the command has already succeeded, so it does not run again");
         return Ok(Outcome::Succeeded);
     }
-    if plan.rendezvous.is_continued && !plan.working_folder().is_dir() {
-        eprint_line("convoy: this node has no files of the command's earlier runs");
-    }
-    if plan.working_folder().join(INCOMPLETE_COPY_FILE).exists() {
-        eprint_line(format_args!(
-            "convoy: some files of the command's earlier runs are missing; see {INCOMPLETE_COPY_FILE}"
-        ));
-    }
+    report_missing_files(plan);
     working_folder::fill(plan)?;
 
     let (sender, stop_requests) = mpsc::channel();
@@ -148,6 +144,7 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
         let _ = sender.send(());
     })?;
     let gpus = gpu_indexes::variables();
+    let watch = command.is_watched().then(|| start_watch(plan)).flatten();
     let mut ranks = Ranks::new(parent)?;
     for local_rank in 0..command.processes() {
         let rank = variables::Rank {
@@ -164,6 +161,9 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
             .args([PARENT_PID_FLAG, &std::process::id().to_string()])
             .current_dir(plan.working_folder());
         rank.set_variables(&mut process, &spec.env);
+        if let Some(watch) = &watch {
+            watch.observe(&mut process);
+        }
         ranks
             .start(rank.name(), process)
             .context("cannot start a process")?;
@@ -171,4 +171,20 @@ fn run_ranks(plan: &Plan, parent: u32) -> anyhow::Result<Outcome> {
     // On a full disk, the exit code still reports the success.
     let on_success = || drop(success_markers::write(plan));
     Ok(ranks.supervise(&stop_requests, on_success))
+}
+
+fn report_missing_files(plan: &Plan) {
+    if plan.rendezvous.is_continued && !plan.working_folder().is_dir() {
+        eprint_line("convoy: this node has no files of the command's earlier runs");
+    }
+    if plan.working_folder().join(INCOMPLETE_COPY_FILE).exists() {
+        eprint_line(format_args!(
+            "convoy: some files of the command's earlier runs are missing; see {INCOMPLETE_COPY_FILE}"
+        ));
+    }
+}
+
+fn start_watch(plan: &Plan) -> Option<Watch> {
+    let report = |error| eprint_line(format_args!("convoy: the command is not watched: {error}"));
+    Watch::start(plan).map_err(report).ok()
 }

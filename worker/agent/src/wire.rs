@@ -8,6 +8,7 @@ use convoy_proto::v1::agent_report::Report;
 use convoy_proto::v1::disturbed::Outcome as Disturbance;
 use convoy_proto::v1::log_read::Outcome;
 use convoy_proto::v1::read_log_request::From as WireFrom;
+use convoy_wire::hangs::watched_steps;
 use convoy_wire::{MalformedMessage, parse_worker_ref, worker_ref};
 
 use crate::load::{Device, NodeLoad, WorkerGpus, WorkerLoad};
@@ -86,6 +87,7 @@ pub(crate) fn load(load: NodeLoad, status: NodeStatus<'_>) -> Report {
         gpus: context.gpus.usage(worker, &load.devices).map(worker_gpus),
         restart_reason: (context.peer_access.restart_reason(worker))
             .or_else(|| context.gpus.restart_reason(worker)),
+        steps: context.watched.take_steps(worker).map(watched_steps),
     };
     let workers = load.workers.iter().map(worker_load).collect();
     let no_sandbox = context.sandboxes.as_ref().err();

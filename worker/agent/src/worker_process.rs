@@ -21,7 +21,7 @@ use convoy_process::{Child, SiblingError, Signal, Spawner, sibling_binary};
 use convoy_session::agent::{Assignment, ExitReport, StartedWorker};
 use tokio::sync::oneshot;
 
-use crate::commands::{RendezvousTable, SUPERVISOR_GRACE, SupervisedCommand};
+use crate::commands::{RendezvousTable, SUPERVISOR_GRACE, SupervisedCommand, WatchedWorkers};
 use crate::confinement::{Confinement, CredentialFiles};
 use crate::exit_cause::ExitEvidence;
 use crate::folders::Folders;
@@ -74,6 +74,7 @@ pub(crate) struct WorkerContext {
     pub(crate) peer_access: PeerAccess,
     pub(crate) preflight: Preflight,
     pub(crate) rendezvous: RendezvousTable,
+    pub(crate) watched: WatchedWorkers,
 }
 
 impl WorkerContext {
@@ -175,8 +176,13 @@ pub(crate) async fn run_worker(
         }
     };
     let mut oom_kills = OomKills::new(running.cgroup.as_ref());
+    let watch_files = running
+        .supervised
+        .as_ref()
+        .and_then(SupervisedCommand::watch_files);
     let violation = tokio::select! {
         violation = supervise(context, &mut running, stop) => violation,
+        never = context.watched.follow(worker, watch_files) => match never {},
         never = oom_kills.watch() => match never {},
     };
     if let Some(violation) = &violation {

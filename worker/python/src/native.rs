@@ -2,9 +2,10 @@
 //! `convoy_native.pyi` declares their types.
 
 use convoy_common::diagnostic::Code;
+use convoy_common::hangs::Work;
 use convoy_process::Signal;
-use convoy_step::activity;
 use convoy_step::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};
+use convoy_step::{activity, pauses};
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
 use twox_hash::XxHash3_128;
@@ -34,6 +35,9 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(list_samples, module)?)?;
     module.add_function(wrap_pyfunction!(python_names, module)?)?;
     module.add_function(wrap_pyfunction!(set_activity, module)?)?;
+    module.add_function(wrap_pyfunction!(set_compiling, module)?)?;
+    module.add_function(wrap_pyfunction!(set_validating, module)?)?;
+    module.add_function(wrap_pyfunction!(set_waiting_for_batch, module)?)?;
     module.add_function(wrap_pyfunction!(redirect_library, module)?)?;
     module.add_function(wrap_pyfunction!(to_bytes, module)?)?;
     module.add_function(wrap_pyfunction!(to_floats, module)?)
@@ -126,6 +130,21 @@ fn die_with_parent(parent: u32) -> PyResult<()> {
 #[pyfunction]
 fn set_activity(text: String) -> String {
     activity::replace(text.into()).into_owned()
+}
+
+#[pyfunction]
+fn set_compiling(is_compiling: bool) {
+    pauses::set_compiling(is_compiling);
+}
+
+#[pyfunction]
+fn set_validating() {
+    pauses::set_work(Work::Evaluation);
+}
+
+#[pyfunction]
+fn set_waiting_for_batch(is_waiting: bool) {
+    pauses::set_waiting_for_batch(is_waiting);
 }
 
 #[pyfunction]

@@ -18,7 +18,9 @@ use convoy_wire as common_wire;
 use crate::replica::{Checkpoint, EvaluationReport, WrittenSlice};
 
 pub(crate) use numerics::{fingerprint, loaded, shard_digest, state_digest};
-pub(crate) use progress::{data_wait, liveness, loading, not_finite, progress, unwritten};
+pub(crate) use progress::{
+    batch_wait, data_wait, liveness, loading, not_finite, progress, unwritten,
+};
 
 /// `checkpoints` is this worker's checkpoint root, which may differ from that of other nodes.
 pub(crate) fn checkpoint(wire: v1::Manifest, checkpoints: &Path) -> anyhow::Result<Checkpoint> {

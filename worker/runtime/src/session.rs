@@ -222,9 +222,7 @@ impl Worker<'_> {
                     self.report_liveness().await;
                     self.report_write_errors().await;
                     self.report_data_wait().await;
-                    if self.dataset.is_none() && self.loading.has_progressed() {
-                        self.send(convert::loading()).await;
-                    }
+                    self.report_loading().await;
                     ControlFlow::Continue(())
                 }
                 Some(written) = self.manifest_writes.join_next() => match written {

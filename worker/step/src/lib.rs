@@ -10,6 +10,7 @@ pub mod counts;
 pub mod element_order;
 pub mod logged_values;
 pub mod loss_scale;
+pub mod pauses;
 pub mod reduce;
 pub mod report;
 pub mod runs;

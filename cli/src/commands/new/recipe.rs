@@ -149,7 +149,7 @@ impl Recipe {
     pub(super) fn training(self, sizing: Option<Sizing>) -> String {
         let mut epochs = EPOCHS;
         let mut batch = BASE_BATCH;
-        let (mut keys, mut elastic) = (String::new(), String::new());
+        let (mut keys, mut worker_range) = (String::new(), String::new());
         if let Some(Sizing {
             workers,
             min,
@@ -171,7 +171,7 @@ impl Recipe {
                 keys += "\nprecision = \"bf16\"   # \"f16\" on GPUs before Ampere, such as the T4";
             }
             let min = min.map_or_else(String::new, |min| format!("min_workers = {min}\n"));
-            elastic = format!("\n[elastic]\n{min}max_workers = {shards}\n");
+            worker_range = format!("{min}max_workers = {shards}\n");
         }
         keys.extend(
             self.best_by()
@@ -182,6 +182,7 @@ impl Recipe {
             false => "",
         };
         let optimizer = self.optimizer(batch);
+        let elastic = format!("\n[elastic]\n{worker_range}{}", super::LEARN_TIMEOUTS);
         format!(
             "[training]\nepochs = {epochs}\nglobal_batch = {batch}{keys}\n\n[optimizer]\n{optimizer}\n{schedule}{elastic}"
         )

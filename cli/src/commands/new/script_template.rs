@@ -208,13 +208,14 @@ data_shards = {data_shards}   # maximum number of workers; each call of the scri
         lines
     }
 
-    /// Renders `[elastic]`, or nothing if its default worker range is suitable.
+    /// Renders `[elastic]`, without a worker range if the default one is suitable.
     fn elastic_table(&self) -> String {
         let (min, max) = (self.min_workers.unwrap_or(1), self.data_shards());
-        match min > 1 || max > ElasticSpec::default().max_workers {
-            true => format!("\n[elastic]\nmin_workers = {min}\nmax_workers = {max}\n"),
+        let worker_range = match min > 1 || max > ElasticSpec::default().max_workers {
+            true => format!("min_workers = {min}\nmax_workers = {max}\n"),
             false => String::new(),
-        }
+        };
+        format!("\n[elastic]\n{worker_range}{}", super::LEARN_TIMEOUTS)
     }
 }
 

@@ -45,5 +45,6 @@ fn any_folder_name_gives_a_valid_spec() {
         let mut parsed = JobSpec::parse(&text, "job.toml").unwrap();
         parsed.resolve_paths(Path::new("/elsewhere"));
         assert!(text.contains("test_share"), "{text}");
+        assert!(parsed.elastic.learn_timeouts);
     }
 }

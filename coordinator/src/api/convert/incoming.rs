@@ -97,6 +97,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
             has_certificate: false,
             accepts_large_messages: hello.accepts_large_messages,
             newest_edition: hello.newest_edition,
+            detects_hangs: hello.detects_hangs,
         },
         allows_chaos: hello.allows_chaos,
         epoch: hello.epoch.map(ClusterEpoch),
@@ -135,6 +136,10 @@ pub(in crate::api) fn agent_report(message: v1::AgentReport) -> Result<AgentRepo
             outcome: chaos::outcome(outcome.ok_or_else(|| missing("outcome of a fault"))?),
         },
         FromAgent::CheckpointFound(found) => recovery::parse_found(found)?,
+        FromAgent::WorkerStacks(answer) => AgentReport::Stacks {
+            worker: common_wire::parse_worker_ref(answer.worker.as_ref())?,
+            stacks: common_wire::stacks::parse_process_stacks(answer.stacks.unwrap_or_default()),
+        },
         FromAgent::Inputs(report) => inputs::report(report)?,
         FromAgent::Cleaned(cleaned) => AgentReport::Cleaned {
             request: cleaned.request,
@@ -179,6 +184,8 @@ fn worker_heartbeat(heartbeat: v1::Heartbeat) -> WorkerReport {
         WorkerReport::NotFinite(Box::new(step))
     } else if let Some(stacks) = heartbeat.stacks {
         WorkerReport::Stacks(common_wire::stacks::parse_process_stacks(stacks))
+    } else if let Some(ms) = heartbeat.batch_wait_ms {
+        WorkerReport::BatchWait { ms }
     } else if heartbeat.is_loading {
         WorkerReport::Loading
     } else if let Some(reason) = heartbeat.data_wait {
@@ -297,6 +304,8 @@ fn activity(wire: &v1::Pulse) -> Result<Activity, Status> {
         step_times: wire.step_times.as_ref().map(load::step_times),
         is_ring_encrypted: wire.is_ring_encrypted,
         waits_for_disk: wire.waits_for_disk,
+        work: common_wire::hangs::parse_work(wire.work()),
+        pauses: common_wire::hangs::parse_pauses(wire.pauses.unwrap_or_default()),
     })
 }
 

@@ -33,6 +33,7 @@ fn worker_load(load: &v1::WorkerLoad) -> Option<WorkerLoad> {
             lacks_peer_access: gpus.lacks_peer_access,
         }),
         restart_reason: load.restart_reason.clone().map(truncate_reason),
+        steps: load.steps.map(convoy_wire::hangs::parse_watched_steps),
     })
 }
 

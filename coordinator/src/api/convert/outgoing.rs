@@ -34,14 +34,8 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
             restarts_workers,
         } => ToAgent::Welcome(v1::Welcome {
             slowdown,
-            coordinators: members.to_vec(),
-            term,
-            // These flags tell the agent that this leader, unlike older releases, sends `may_go`
-            // and orders for staging inputs.
-            lets_go: true,
-            orders_inputs: true,
             restarts_workers,
-            ..Default::default()
+            ..agent_welcome(term, &members)
         }),
         AgentDirective::Desired {
             workers,
@@ -76,6 +70,9 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
         AgentDirective::Inputs(orders) => ToAgent::Inputs(common_wire::inputs::orders(&orders)),
         AgentDirective::CancelUpload => ToAgent::CancelUpload(v1::CancelUpload {}),
         AgentDirective::ClearFaults => ToAgent::ClearFaults(v1::ClearFaults {}),
+        AgentDirective::ReportStacks(worker) => {
+            ToAgent::ReportStacks(common_wire::worker_ref(&worker))
+        }
         AgentDirective::Clean(clean) => ToAgent::Clean(removals::directive(clean)),
         AgentDirective::VerifyCopies(list) => ToAgent::VerifyCopies(copies::verify_copies(&list)),
         AgentDirective::DeleteAbandonedSlices(order) => {
@@ -85,6 +82,18 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
     };
     v1::AgentDirective {
         directive: Some(directive),
+    }
+}
+
+fn agent_welcome(term: u64, members: &[String]) -> v1::Welcome {
+    v1::Welcome {
+        coordinators: members.to_vec(),
+        term,
+        // These flags tell the agent that this leader, unlike older releases, sends `may_go` and
+        // orders for staging inputs.
+        lets_go: true,
+        orders_inputs: true,
+        ..Default::default()
     }
 }
 

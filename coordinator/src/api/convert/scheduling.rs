@@ -68,6 +68,9 @@ pub(super) fn command(view: CommandView) -> v1::CommandView {
         is_resumable: view.policy.is_resumable,
         slots_per_worker: view.slots_per_worker,
         exit_code: view.exit_code.map(u32::from),
+        is_watched: view.is_watched,
+        steps: view.steps,
+        steps_per_second: view.steps_per_second,
     }
 }
 

@@ -10,6 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use convoy_common::balance::{MIN_SAVED_PERCENT, ShardAssignment};
+use convoy_common::hangs::{Pauses, Timeouts, Work};
 use convoy_common::ids::{Generation, Position, WorkerId, WorkerRef};
 use convoy_state_machine::records::Member;
 use convoy_state_machine::time::{MonotonicTime, Seconds};
@@ -42,6 +43,18 @@ pub(crate) struct Activity {
     /// The time breakdown of recent steps, once known.
     pub(crate) step_times: Option<StepTimes>,
     pub(crate) is_ring_encrypted: bool,
+    pub(crate) work: Work,
+    pub(crate) pauses: Pauses,
+}
+
+impl Activity {
+    fn timeout_ms(&self, timeouts: &Timeouts) -> u64 {
+        // The worker's own pauses say nothing about how long a transfer or a write takes.
+        if self.waits_for_others || self.waits_for_disk {
+            return timeouts.limit_ms;
+        }
+        timeouts.for_work_ms(self.work, self.position.into())
+    }
 }
 
 /// The newest activity of each worker of a job.
@@ -52,6 +65,8 @@ pub(super) struct ActivityTracker {
     better_since: Option<MonotonicTime>,
     /// The longest time without progress from which a worker recovered by itself.
     longest_pause_ms: u64,
+    /// What all workers have measured, including those that are gone.
+    pauses: Pauses,
 }
 
 #[derive(Debug)]
@@ -98,8 +113,10 @@ impl ActivityTracker {
                 activity.position,
                 activity.waits_for_others,
                 activity.progress_count,
+                activity.work,
             )
         };
+        self.pauses.merge(&activity.pauses);
         let before = self.latest.get(&worker.worker);
         // A report of an earlier incarnation of the worker doesn't count.
         let before = before.filter(|observed| observed.worker == *worker);
@@ -171,6 +188,19 @@ impl ActivityTracker {
         self.longest_pause_ms
     }
 
+    pub(super) fn pauses(&self) -> Pauses {
+        self.pauses
+    }
+
+    /// The longest timeout of what `workers` are doing; the limit if there are none.
+    pub(super) fn timeout_ms(&self, workers: &[WorkerRef], timeouts: &Timeouts) -> u64 {
+        let activities = workers.iter().filter_map(|worker| self.latest(worker));
+        let longest = activities
+            .map(|activity| activity.timeout_ms(timeouts))
+            .max();
+        longest.unwrap_or(timeouts.limit_ms)
+    }
+
     /// Measures how long none of `members` has made progress. Only those that have reported within
     /// `max_silence_ms` count, since the others have stopped training or are about to be evicted.
     /// Returns `None` if no member counts.
@@ -202,7 +232,7 @@ impl ActivityTracker {
         &self,
         generation: Generation,
         members: impl IntoIterator<Item = &'a WorkerRef>,
-        timeout_ms: u64,
+        timeouts: &Timeouts,
     ) -> Option<Stall> {
         let observed = members.into_iter().map(|member| {
             let observed = self.latest.get(&member.worker);
@@ -231,9 +261,10 @@ impl ActivityTracker {
         let longest_waiter = waiters
             .iter()
             .max_by_key(|observed| observed.stalled_ms())?;
-        if longest_waiter.stalled_ms() < timeout_ms {
-            return None;
-        }
+        let is_overdue = |observed: &&&Observation| {
+            let blocked_ms = observed.stalled_ms().min(longest_waiter.stalled_ms());
+            blocked_ms >= observed.activity.timeout_ms(timeouts)
+        };
         let stall_time = |observed: &Observation| Seconds {
             ms: observed.stalled_ms(),
         };
@@ -242,9 +273,10 @@ impl ActivityTracker {
         let suspect = non_waiters
             .iter()
             .rev()
+            .filter(is_overdue)
             .max_by_key(|observed| observed.stalled_ms());
         match suspect {
-            Some(stuck) if stuck.stalled_ms() >= timeout_ms => Some(Stall::Stuck {
+            Some(stuck) => Some(Stall::Stuck {
                 worker: stuck.worker.clone(),
                 reason: format!(
                     "it made no progress after step {} for {}, and kept worker {} waiting for {}",
@@ -254,10 +286,10 @@ impl ActivityTracker {
                     stall_time(longest_waiter),
                 ),
             }),
-            // There is no suspect, because every member is waiting.
-            None if waiters
-                .iter()
-                .all(|observed| observed.stalled_ms() >= timeout_ms) =>
+            None if non_waiters.is_empty()
+                && waiters
+                    .iter()
+                    .all(|observed| observed.stalled_ms() >= timeouts.limit_ms) =>
             {
                 let reason = format!(
                     "deadlock: all workers waited for each other after step {} for {}",
@@ -266,7 +298,7 @@ impl ActivityTracker {
                 );
                 Some(Stall::Deadlock { reason })
             }
-            Some(_) | None => None,
+            None => None,
         }
     }
 

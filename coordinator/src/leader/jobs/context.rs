@@ -24,7 +24,7 @@ use crate::leader::copies::Copies;
 use crate::leader::inputs::Inputs;
 use crate::leader::leadership::Leadership;
 use crate::leader::proposals::{Proposals, Waiter};
-use crate::leader::sessions::Sessions;
+use crate::leader::sessions::{AgentSession, Sessions};
 use crate::leader::views::Views;
 
 /// One job's replicated state, and the components of the leader that decisions about it need.
@@ -108,10 +108,20 @@ impl<'a> JobContext<'a> {
     }
 
     /// Whether the worker is connected and runs a build that reports its stack traces and
-    /// everything that it waits for.
+    /// everything that it waits for. For a watched command, its agent must be that.
     pub(super) fn reports_stacks(&self, worker: &WorkerRef) -> bool {
+        if self.job.spec.is_watched() {
+            return self
+                .agent_of(worker)
+                .is_some_and(|agent| agent.offer.detects_hangs);
+        }
         let session = self.sessions.worker(worker);
         session.is_some_and(|session| session.reports_stacks)
+    }
+
+    pub(super) fn agent_of(&self, worker: &WorkerRef) -> Option<&AgentSession> {
+        let assigned = self.job.workers.get(&worker.worker)?;
+        self.sessions.agent(&assigned.node)
     }
 
     /// Whether the worker is due to leave its job gracefully.

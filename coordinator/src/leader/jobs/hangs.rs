@@ -1,10 +1,12 @@
-//! Acts on workers that send heartbeats but have made no progress for the job's step timeout.
+//! Acts on workers that send heartbeats but have made no progress for their timeout: the job's
+//! step timeout, or a shorter one that it has learned ([`convoy_common::hangs`]).
 //!
 //! A hung worker is evicted, even if no other worker is waiting for it. If the workers are
 //! deadlocked, their group is re-formed instead. The job fails after [`MAX_HANGS`] hangs without
-//! getting past the same step.
+//! getting past the same step. Only hangs that lasted for the whole step timeout count.
 
 use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::hangs::Timeouts;
 use convoy_common::ids::{Phase, Position, WorkerRef};
 use convoy_common::released_text::HANG_MARKER;
 use convoy_common::spec::JobSpec;
@@ -28,36 +30,46 @@ struct Hang {
     workers: Vec<WorkerRef>,
     position: Position,
     reason: String,
+    /// The timeout that has expired.
+    timeout_ms: u64,
 }
 
 impl LiveJob {
     /// Collects the stack traces of hung workers, then evicts those workers. Fails the job instead
     /// if it has hung [`MAX_HANGS`] times.
     pub(super) fn evict_hung(&mut self, cx: &mut JobContext<'_>) -> Vec<Command> {
-        let hang = self.awaited_hang(cx).or_else(|| self.hang_of_all(cx));
-        let Some(hang) = hang else {
+        let Some(timeouts) = self.timeouts(cx) else {
+            return Vec::new();
+        };
+        let hang = self.awaited_hang(cx, &timeouts);
+        let Some(hang) = hang.or_else(|| self.hang_of_all(cx, &timeouts)) else {
             return Vec::new();
         };
         // `locate` returns `None` until the stacks have arrived, and a later round tries again.
         let Some(stack_report) = self.locate(cx, &hang.workers) else {
             return Vec::new();
         };
-        // Workers of older releases (which can't report stacks) report their position late, so
-        // their hangs don't count towards the limit.
-        if hang.workers.iter().any(|worker| cx.reports_stacks(worker)) {
-            let hangs = HangCount::after(self.hangs.or(cx.job.hangs), hang.position);
-            self.hangs = Some(hangs);
+        let mut advice = "; if the worker is just slow, raise elastic.step_timeout_s";
+        let previous = self.hang_count(cx.job);
+        if hang.timeout_ms < timeouts.limit_ms {
+            advice = "; in case the worker was just slow, the job now waits longer";
+            let moment = hang.position.into();
+            self.record_hangs(
+                cx,
+                HangCount::after_alarm(previous, moment, timeouts.unix_ms),
+            );
+        } else if hang.workers.iter().any(|worker| cx.reports_stacks(worker)) {
+            // Workers of older releases (which can't report stacks) report their position late, so
+            // their hangs don't count towards the limit.
+            let hangs = HangCount::after(previous, hang.position);
             if hangs.count >= MAX_HANGS {
+                self.hangs = Some(hangs);
                 let reason = failure(cx.job, &hang, &stack_report);
                 self.record_fault(cx, Cause::CoordinatorDecision(reason));
                 return Vec::new();
             }
-            if cx.cluster.version() >= ClusterVersion::HANG_COUNTS {
-                let job = cx.job.id.clone();
-                cx.propose(Command::RecordHangs { job, hangs });
-            }
+            self.record_hangs(cx, hangs);
         }
-        let advice = "; if the worker is just slow, raise elastic.step_timeout_s";
         let explained = stack_report.explain(&hang.reason, advice);
         let evict = |(index, worker): (usize, WorkerRef)| {
             let reason = if index < MAX_EXPLAINED_EVICTIONS {
@@ -71,10 +83,38 @@ impl LiveJob {
         hang.workers.into_iter().enumerate().map(evict).collect()
     }
 
-    /// Finds a member that the others are waiting for. In a deadlock, re-forms the group instead.
-    fn awaited_hang(&mut self, cx: &mut JobContext<'_>) -> Option<Hang> {
+    /// The timeouts of a training job. `None` if only its workers detect stalls.
+    pub(super) fn timeouts(&self, cx: &JobContext<'_>) -> Option<Timeouts> {
         let job = cx.job;
-        let timeout_ms = job.spec.step_timeout_ms()?;
+        let mut timeouts = Timeouts::fixed(job.spec.step_timeout_ms()?);
+        // A job fails if it keeps losing workers without progress. A false alarm must not extend
+        // such a series.
+        let losses = job.losses_without_progress();
+        let is_recovering =
+            losses.is_some_and(|losses| losses.generation < job.current_generation());
+        if job.spec.learns_timeouts() && !is_recovering {
+            timeouts.pauses = self.activities.pauses();
+            timeouts.alarms = self.hang_count(job).and_then(|hangs| hangs.alarms);
+            timeouts.unix_ms = cx.proposals.unix_ms();
+        }
+        Some(timeouts)
+    }
+
+    pub(super) fn hang_count(&self, job: &Job) -> Option<HangCount> {
+        self.hangs.or(job.hangs)
+    }
+
+    pub(super) fn record_hangs(&mut self, cx: &mut JobContext<'_>, hangs: HangCount) {
+        self.hangs = Some(hangs);
+        if cx.cluster.version() >= ClusterVersion::HANG_COUNTS {
+            let job = cx.job.id.clone();
+            cx.propose(Command::RecordHangs { job, hangs });
+        }
+    }
+
+    /// Finds a member that the others are waiting for. In a deadlock, re-forms the group instead.
+    fn awaited_hang(&mut self, cx: &mut JobContext<'_>, timeouts: &Timeouts) -> Option<Hang> {
+        let job = cx.job;
         let newest = job.newest_generation()?;
         if self.attempts.current().is_some() || self.recovery.broken().is_some() {
             return None;
@@ -82,9 +122,10 @@ impl LiveJob {
         // During a switch, the members of both generations wait for each other.
         let members = job.needed_workers();
         let activities = &self.activities;
-        match activities.detect_stall(newest.number, members, timeout_ms)? {
+        match activities.detect_stall(newest.number, members, timeouts)? {
             Stall::Stuck { worker, reason } if job.is_live(&worker) => Some(Hang {
                 position: activities.latest(&worker)?.position,
+                timeout_ms: activities.timeout_ms(std::slice::from_ref(&worker), timeouts),
                 workers: vec![worker],
                 reason,
             }),
@@ -100,11 +141,12 @@ impl LiveJob {
         }
     }
 
-    /// If the whole job has made no progress for the step timeout, returns the members that are not
+    /// If the whole job has made no progress for its timeout, returns the members that are not
     /// waiting for another member. Also applies between two generations.
-    fn hang_of_all(&self, cx: &JobContext<'_>) -> Option<Hang> {
+    fn hang_of_all(&self, cx: &JobContext<'_>, timeouts: &Timeouts) -> Option<Hang> {
         let standstill = self.standstill(cx)?;
-        if standstill.ms < cx.job.spec.step_timeout_ms()? || standstill.busy.is_empty() {
+        let timeout_ms = self.activities.timeout_ms(&standstill.busy, timeouts);
+        if standstill.ms < timeout_ms || standstill.busy.is_empty() {
             return None;
         }
         // Don't evict during a checkpoint write, which would lose the state being saved. Workers of
@@ -119,6 +161,7 @@ impl LiveJob {
             workers: standstill.busy,
             position: standstill.position,
             reason: format!("it made no progress after step {step} for {time}"),
+            timeout_ms,
         })
     }
 }

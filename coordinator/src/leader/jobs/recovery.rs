@@ -236,6 +236,7 @@ impl LiveJob {
         if commands.is_empty() {
             let decision = self
                 .evict_overdue(cx)
+                .or_else(|| self.evict_in_first_batch(cx))
                 .or_else(|| self.ending.evict_unfinished(cx))
                 .or_else(|| evict_suspect(cx.job))
                 .or_else(|| relocate_to_checkpoint(cx));

@@ -24,6 +24,7 @@ impl LiveJob {
         match report {
             WorkerReport::Heartbeat { write_errors } => self.on_heartbeat(cx, worker, write_errors),
             WorkerReport::Loading => cx.record_loading(worker),
+            WorkerReport::BatchWait { ms } => self.first_batches.record(cx, worker, ms),
             WorkerReport::DataWait(reason) => self.data_waits.record(cx, worker, reason),
             WorkerReport::Stacks(stacks) => self.on_stacks(cx, worker, stacks),
             WorkerReport::NotFinite(step) => on_not_finite(cx, worker, step),

@@ -28,6 +28,8 @@ pub(super) struct RunStage {
 impl LiveJob {
     /// Proposes the command job's next step, such as restarting it, ending it or evicting a worker.
     pub(super) fn decide_run(&mut self, cx: &mut JobContext<'_>) {
+        self.drop_old_stack_request(cx.now);
+        self.report_command_stall(cx);
         let run = cx.job.runs.number;
         let unstarted_workers = unstarted(cx.job).count();
         let stage = &mut self.run_stage;
@@ -48,7 +50,8 @@ impl LiveJob {
         let at_limit = runs::enforce_time_limit(cx.cluster, cx.job, cx.proposals.unix_ms());
         let decision = runs::decide(cx.cluster, cx.job, cx.proposals.unix_ms())
             .or(at_limit.filter(|_| knows_all_exits))
-            .or_else(|| evict_late_worker(cx, since));
+            .or_else(|| evict_late_worker(cx, since))
+            .or_else(|| self.evict_hung_command(cx));
         let Some(command) = decision else {
             return;
         };

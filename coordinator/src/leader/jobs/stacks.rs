@@ -14,7 +14,7 @@ use convoy_state_machine::failure::with_trace;
 use convoy_state_machine::time::MonotonicTime;
 
 use super::{JobContext, LiveJob};
-use crate::leader::WorkerDirective;
+use crate::leader::{AgentDirective, WorkerDirective};
 
 /// How long to wait for the workers' answers. A worker stops waiting for the stacks of its data
 /// loader processes well before this.
@@ -37,9 +37,11 @@ pub(super) struct StackRequest {
     complete_at: MonotonicTime,
 }
 
-/// The stacks of the workers that block a job. Both parts are empty if none has reported.
+/// The stacks of the workers that block a job. All parts are empty if none has reported.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StackReport {
+    /// The first of those workers.
+    pub(super) worker: Option<WorkerRef>,
     /// A short description of where the first of those workers is, with a leading colon.
     pub(super) summary: String,
     /// The grouped stacks of all workers, starting with those that block the job.
@@ -102,7 +104,11 @@ impl LiveJob {
             return Some(StackReport::default());
         }
         let suspects = BTreeSet::from_iter(suspects);
+        let is_command = cx.job.is_command();
         let mut answers = Vec::from_iter(&self.complete_stack_request(cx)?.answers);
+        if is_command {
+            sort_by_suspicion(&mut answers);
+        }
         // Put the suspects first. If the first answer is then not a suspect's, none of them has
         // answered.
         answers.sort_by_key(|(worker, _)| !suspects.contains(worker));
@@ -117,6 +123,7 @@ impl LiveJob {
         });
         let groups = Vec::from_iter(group(all).iter().map(ToString::to_string));
         Some(StackReport {
+            worker: Some((*worker).clone()),
             summary: summary.map_or_else(String::new, |summary| format!(": {summary}")),
             stacks: truncated(&groups.join("\n"), MAX_CAUSE_STACKS_BYTES),
         })
@@ -144,7 +151,7 @@ impl LiveJob {
         ready
     }
 
-    pub(super) fn on_stacks(
+    pub(in crate::leader) fn on_stacks(
         &mut self,
         cx: &mut JobContext<'_>,
         worker: &WorkerRef,
@@ -168,6 +175,18 @@ impl LiveJob {
             .take_if(|request| now.ms_since(request.complete_at) > REUSE_MS);
     }
 
+    /// A command's workers have no sessions, so their agents answer for them.
+    fn request_stacks(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef) {
+        if !cx.job.is_command() {
+            self.send(cx, worker, WorkerDirective::ReportStacks);
+        } else if let Some(agent) = cx.agent_of(worker) {
+            // If the agent's queue is full, the request ends at its timeout.
+            let _ = agent
+                .outbound
+                .send(AgentDirective::ReportStacks(worker.clone()));
+        }
+    }
+
     /// Starts a request unless there is a recent one, and returns it once it is complete.
     fn complete_stack_request(&mut self, cx: &mut JobContext<'_>) -> Option<&StackRequest> {
         self.drop_old_stack_request(cx.now);
@@ -175,7 +194,7 @@ impl LiveJob {
             let workers = cx.job.live_workers();
             let pending = BTreeSet::from_iter(workers.filter(|worker| cx.reports_stacks(worker)));
             for worker in &pending {
-                self.send(cx, worker, WorkerDirective::ReportStacks);
+                self.request_stacks(cx, worker);
             }
             self.stack_request = Some(StackRequest {
                 pending,
@@ -190,4 +209,19 @@ impl LiveJob {
         }
         (cx.now >= request.complete_at).then_some(&*request)
     }
+}
+
+/// A command doesn't report which of its ranks wait for others. Those are usually inside a library,
+/// and in the same place as each other, so the other workers come first.
+fn sort_by_suspicion(answers: &mut [(&WorkerRef, &Vec<ProcessStack>)]) {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    for stack in answers.iter().filter_map(|(_, stacks)| stacks.first()) {
+        *counts.entry(stack.location.clone()).or_default() += 1;
+    }
+    answers.sort_by_key(|(_, stacks)| match stacks.first() {
+        Some(stack) if !stack.frames.is_empty() => {
+            (!stack.is_in_own_line(), counts[&stack.location])
+        }
+        Some(_) | None => (true, usize::MAX),
+    });
 }

@@ -15,7 +15,7 @@ use super::stacks::StackReport;
 use super::{JobContext, LiveJob};
 use crate::config::{STARTUP_MARGIN, ms};
 
-/// The time without progress after which a training job is reported as stalled. The delay is
+/// The time without progress after which a job is reported as stalled. The delay is
 /// shorter if the job's step timeout is short, and longer if the job has had long pauses before.
 const REPORT_DELAY_MS: u64 = 30_000;
 
@@ -57,6 +57,23 @@ impl LiveJob {
             }
             None => self.pause_in_start(cx),
         };
+        self.update_stall(cx, pause);
+    }
+
+    /// Like [`Self::report_stall`], for a command. Only a watched one has pauses.
+    pub(super) fn report_command_stall(&mut self, cx: &mut JobContext<'_>) {
+        let pause = self.command_pause(cx);
+        let pause =
+            pause.filter(|pause| pause.ms >= report_delay_ms(pause.timeout_ms, pause.longest_ms));
+        let pause = pause.map(|pause| LongPause {
+            ms: pause.ms,
+            when: format!("after step {}", pause.moment.step),
+            suspects: cx.job.live_workers().collect(),
+        });
+        self.update_stall(cx, pause);
+    }
+
+    fn update_stall(&mut self, cx: &mut JobContext<'_>, pause: Option<LongPause>) {
         let Some(pause) = pause else {
             if self.stalls.current.take().is_some() {
                 cx.invalidate_view();
@@ -104,13 +121,10 @@ impl LiveJob {
     }
 
     fn pause_in_training(&self, cx: &JobContext<'_>, standstill: Standstill) -> Option<LongPause> {
-        let timeout_ms = cx.job.spec.step_timeout_ms()?;
-        // Wait for twice the longest earlier pause, so that a job whose steps or evaluations always
-        // take long is reported only the first time.
-        let usual_ms = self.activities.longest_pause_ms();
-        let delay_ms = REPORT_DELAY_MS.min(timeout_ms / 2).max(2 * usual_ms);
-        // In any case, report the stall before the step timeout acts on it.
-        if standstill.ms < delay_ms.min(timeout_ms * 3 / 4) {
+        let timeout_ms = self
+            .activities
+            .timeout_ms(&standstill.busy, &self.timeouts(cx)?);
+        if standstill.ms < report_delay_ms(timeout_ms, self.activities.longest_pause_ms()) {
             return None;
         }
         // Don't report waiting for a failing disk write, which has a warning of its own.
@@ -131,6 +145,15 @@ impl LiveJob {
 
     /// Detects a stall while the job waits for its workers to load it or to form a group.
     fn pause_in_start(&mut self, cx: &JobContext<'_>) -> Option<LongPause> {
+        if let Some(wait) = self.first_batches.longest(cx)
+            && wait.ms >= report_delay_ms(cx.job.spec.step_timeout_ms()?, 0)
+        {
+            return Some(LongPause {
+                ms: wait.ms,
+                when: "while starting".to_owned(),
+                suspects: vec![wait.worker],
+            });
+        }
         let mut starting = self.attempts.unresponsive();
         if starting.is_empty() {
             let workers = cx.job.live_workers();
@@ -154,6 +177,17 @@ impl LiveJob {
             suspects: self.stalls.starting.clone(),
         })
     }
+}
+
+/// The time without progress after which a job with this timeout is reported as stalled.
+fn report_delay_ms(timeout_ms: u64, longest_pause_ms: u64) -> u64 {
+    // Wait for twice the longest earlier pause, so that a job whose steps or evaluations always
+    // take long is reported only the first time.
+    let delay_ms = REPORT_DELAY_MS
+        .min(timeout_ms / 2)
+        .max(2 * longest_pause_ms);
+    // In any case, report the stall before the timeout acts on it.
+    delay_ms.min(timeout_ms * 3 / 4)
 }
 
 /// How long a start may stall before it is reported: half the timeout, or the user's

@@ -86,6 +86,7 @@ pub(super) fn leader_params<L>(log: L) -> LeaderParams<L> {
 
 pub(super) struct Fixture<L> {
     pub(super) leader: Leader<L>,
+    spec_json: String,
     now_ms: u64,
     session_count: u64,
     agent: (SessionId, DirectiveReceiver<AgentDirective>),
@@ -100,6 +101,14 @@ impl Fixture<InMemoryLog> {
     /// The job's workers have been assigned slots, but have not connected.
     pub(super) fn placed() -> Self {
         Self::placed_with(InMemoryLog::default())
+    }
+
+    /// Like [`Self::placed`], with another spec of the same name.
+    pub(super) fn placed_for(spec_json: &str) -> Self {
+        let mut fixture = Self::new(InMemoryLog::default());
+        spec_json.clone_into(&mut fixture.spec_json);
+        fixture.place();
+        fixture
     }
 
     /// Both workers have sessions.
@@ -134,6 +143,7 @@ impl<L: Log> Fixture<L> {
         drop(sender);
         Self {
             leader: Leader::new(params),
+            spec_json: SPEC.to_owned(),
             now_ms: 0,
             session_count: 0,
             agent: (SessionId(0), receiver),
@@ -146,28 +156,37 @@ impl<L: Log> Fixture<L> {
 
     fn placed_with(log: L) -> Self {
         let mut fixture = Self::new(log);
-        fixture.attach_agent("n1", 2);
-        assert_eq!(fixture.submit(1, 2), Ok(job_id("talk-1")));
-        let directives = fixture.take_agent_directives();
+        fixture.place();
+        fixture
+    }
+
+    fn place(&mut self) {
+        self.attach_agent("n1", 2);
+        assert_eq!(self.submit(1, 2), Ok(job_id("talk-1")));
+        let directives = self.take_agent_directives();
         let Some(AgentDirective::Desired { workers, .. }) = directives.last() else {
             panic!("{directives:?}")
         };
-        fixture.worker_refs = workers.iter().map(|entry| entry.worker.clone()).collect();
-        fixture
+        self.worker_refs = workers.iter().map(|entry| entry.worker.clone()).collect();
     }
 
     pub(super) fn training_with(log: L) -> Self {
         let mut fixture = Self::placed_with(log);
-        fixture.attach(0);
-        fixture.attach(1);
-        let attempt = fixture.expect_stop(0);
-        fixture.form(attempt);
-        assert_eq!(fixture.phase(), JobPhase::Training);
-        fixture.report_entered(0);
-        fixture.report_entered(1);
-        fixture.take_directives(0);
-        fixture.take_directives(1);
+        fixture.start_training();
         fixture
+    }
+
+    /// Takes a job whose workers have been placed to its first generation.
+    pub(super) fn start_training(&mut self) {
+        self.attach(0);
+        self.attach(1);
+        let attempt = self.expect_stop(0);
+        self.form(attempt);
+        assert_eq!(self.phase(), JobPhase::Training);
+        self.report_entered(0);
+        self.report_entered(1);
+        self.take_directives(0);
+        self.take_directives(1);
     }
 
     /// Sends a client request and expects an immediate response.
@@ -211,7 +230,7 @@ impl<L: Log> Fixture<L> {
         response.try_recv().unwrap()
     }
 
-    /// Submits `SPEC` as the client `cli`.
+    /// Submits the spec as the client `cli`.
     pub(super) fn submit(&mut self, sequence: u64, workers: u32) -> Result<JobId, LeaderError> {
         self.submit_range(sequence, None, workers)
     }
@@ -222,7 +241,7 @@ impl<L: Log> Fixture<L> {
         min_workers: Option<u32>,
         workers: u32,
     ) -> Result<JobId, LeaderError> {
-        let spec: JobSpec = serde_json::from_str(SPEC).unwrap();
+        let spec: JobSpec = serde_json::from_str(&self.spec_json).unwrap();
         let submission = Box::new(Submission {
             request: JobRequest {
                 min_workers,

@@ -1,12 +1,14 @@
 //! Tests how the leader reports, locates and ends hangs that no worker waits for.
 
+use convoy_common::hangs::{Work, WorkPauses};
 use convoy_common::ids::{Phase, WorkerId};
 use convoy_common::released_text;
 use convoy_common::stacks::ProcessStack;
 use convoy_state_machine::event::EventKind;
 use convoy_state_machine::job::{Job, PhaseName};
+use convoy_state_machine::records::Progress;
 
-use super::fixture::{Fixture, STARTUP_TIMEOUT, activity, job_id, position, progress};
+use super::fixture::{Fixture, SPEC, STARTUP_TIMEOUT, activity, job_id, position, progress};
 use crate::command_log::InMemoryLog;
 use crate::config::ms;
 use crate::leader::{Activity, LiveRequest, WorkerDirective, WorkerReport};
@@ -86,6 +88,28 @@ impl Hanging {
     }
 }
 
+/// Replaces both workers after their eviction, under a new leader.
+fn restart_all(mut fixture: Fixture<InMemoryLog>) -> Fixture<InMemoryLog> {
+    // A new leader has only the replicated state of the job.
+    fixture.leader.jobs.clear();
+    for worker in [0, 1] {
+        fixture.crash(worker, "killed");
+    }
+    fixture.advance_ms(5_000, &[]);
+    for worker in [0, 1] {
+        fixture.expect_replacement_in_state(worker);
+        fixture.attach(worker);
+    }
+    // The first attempt finds that nobody has the state, so the job returns to its start.
+    let unstarted = position(0, 0, Phase::Train);
+    let attempt = fixture.expect_stop(0);
+    for worker in [0, 1] {
+        fixture.report_stopped_at(worker, attempt, unstarted);
+    }
+    fixture.form_next_generation(&[(0, unstarted), (1, unstarted)]);
+    fixture
+}
+
 #[test]
 fn stall_is_reported_once_with_its_line_and_without_a_speed() {
     let mut job = Hanging::in_step_six();
@@ -131,24 +155,7 @@ fn hangs_are_counted_across_leaders() {
     for _ in 0..2 {
         job.run_for_ms(STEP_TIMEOUT_MS + 2_000);
         assert_eq!(job.job().live_members().count(), 0);
-        let mut fixture = job.fixture;
-        // A new leader has only the replicated state of the job.
-        fixture.leader.jobs.clear();
-        for worker in [0, 1] {
-            fixture.crash(worker, "killed");
-        }
-        fixture.advance_ms(5_000, &[]);
-        for worker in [0, 1] {
-            fixture.expect_replacement_in_state(worker);
-            fixture.attach(worker);
-        }
-        // The first attempt finds that nobody has the state, so the job returns to its start.
-        let unstarted = position(0, 0, Phase::Train);
-        let attempt = fixture.expect_stop(0);
-        for worker in [0, 1] {
-            fixture.report_stopped_at(worker, attempt, unstarted);
-        }
-        fixture.form_next_generation(&[(0, unstarted), (1, unstarted)]);
+        let fixture = restart_all(job.fixture);
         let generation = fixture.generation().number;
         job = Hanging::new(fixture, Some(activity(generation.0)));
     }
@@ -242,4 +249,122 @@ fn error_that_the_eviction_causes_in_a_script_does_not_fail_the_job() {
     );
     job.fixture.advance_ms(2_000, &[]);
     assert!(!job.job().phase.is_over(), "{}", job.job().phase);
+}
+
+/// A job with `elastic.learn_timeouts`.
+fn learning_fixture() -> Fixture<InMemoryLog> {
+    Fixture::placed_for(&SPEC.replace(
+        r#""min_workers""#,
+        r#""learn_timeouts": true, "min_workers""#,
+    ))
+}
+
+impl Hanging {
+    /// Both workers do `work`, after five steps of a second each.
+    fn learning(work: Work) -> Self {
+        let mut fixture = learning_fixture();
+        fixture.start_training();
+        fixture.report(0, WorkerReport::Progress(progress(5)));
+        let mut activity = activity(1);
+        activity.work = work;
+        activity.pauses.step = WorkPauses {
+            longest_ms: 1_000,
+            tasks: 5,
+        };
+        Self::new(fixture, Some(activity))
+    }
+
+    /// Runs until no member is left or the job has ended, and returns the seconds until then.
+    fn seconds_until_evicted(&mut self) -> u64 {
+        let mut ms = 0;
+        while self.job().live_members().count() > 0 && !self.job().phase.is_over() {
+            assert!(ms < 2 * STEP_TIMEOUT_MS, "nothing ends the hang");
+            self.run_for_ms(500);
+            ms += 500;
+        }
+        ms / 1_000
+    }
+
+    /// Replaces both workers, under a new leader. They then repeat their activity at `step`.
+    fn restarted_at(self, step: u64) -> Self {
+        let mut activity = self.activity.unwrap();
+        let mut fixture = restart_all(self.fixture);
+        activity.position = position(fixture.generation().number.0, step, Phase::Train);
+        let reached = Progress {
+            position: activity.position,
+            ..progress(step)
+        };
+        fixture.report(0, WorkerReport::Progress(reached));
+        Self::new(fixture, Some(activity))
+    }
+}
+
+#[test]
+fn with_steps_of_a_second_a_hung_worker_is_replaced_within_15_s() {
+    let mut job = Hanging::learning(Work::Step);
+    let hung = job.fixture.worker(0);
+    let waiting = Activity {
+        waits_for_others: true,
+        ..job.activity.unwrap()
+    };
+    job.workers = vec![0];
+    let mut ms = 0;
+    while job.job().is_live(&hung) && ms < 15_000 {
+        job.fixture.report(1, WorkerReport::Activity(waiting));
+        job.answer(1);
+        job.run_for_ms(500);
+        ms += 500;
+    }
+    assert!((10_000..=12_000).contains(&ms), "{ms}");
+    assert_eq!(job.stall_events().len(), 1, "it was reported first");
+    let reason = job.job().workers[&WorkerId(0)].exit_reason().unwrap();
+    assert!(reason.contains(LOCATION), "{reason}");
+    job.fixture.crash(0, "killed");
+    let stopped = position(1, 5, Phase::Train);
+    job.fixture.form_next_generation(&[(1, stopped)]);
+    job.fixture.advance_ms(1_000, &[1]);
+    job.fixture.expect_replacement_in_state(0);
+}
+
+#[test]
+fn work_that_was_never_seen_and_specs_without_the_key_get_the_full_timeout() {
+    let mut without_key = Hanging::in_step_six();
+    without_key.activity = Hanging::learning(Work::Step).activity;
+    for mut job in [without_key, Hanging::learning(Work::Compilation)] {
+        assert!((300..=302).contains(&job.seconds_until_evicted()));
+    }
+}
+
+#[test]
+fn alarms_make_a_job_more_patient_and_only_full_timeouts_fail_it() {
+    let mut job = Hanging::learning(Work::Step);
+    for (step, timeout_s) in [(6, 10), (7, 20), (8, 40), (8, 80), (8, 300), (8, 300)] {
+        let seconds = job.seconds_until_evicted();
+        assert!((timeout_s..=timeout_s + 2).contains(&seconds), "{seconds}");
+        assert!(!job.job().phase.is_over());
+        job = job.restarted_at(step);
+    }
+    job.seconds_until_evicted();
+    job.fixture.assert_failed_with(&["hung 3 times", LOCATION]);
+}
+
+#[test]
+fn batch_that_hangs_while_starting_gets_the_step_timeout() {
+    let mut fixture = learning_fixture();
+    fixture.attach_loading(0);
+    fixture.attach_loading(1);
+    let mut job = Hanging::new(fixture, None);
+    job.fixture
+        .report(0, WorkerReport::BatchWait { ms: 30_000 });
+    job.run_for_ms(1_500);
+    let reason = job.fixture.reason();
+    assert!(
+        reason.contains("30 s while starting: worker 0 is at"),
+        "{reason}"
+    );
+    let ms = STEP_TIMEOUT_MS;
+    job.fixture.report(0, WorkerReport::BatchWait { ms });
+    job.run_for_ms(10_000);
+    job.fixture
+        .assert_failed_with(&["waited 300.0 s for a batch", LOCATION]);
 }

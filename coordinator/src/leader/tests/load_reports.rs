@@ -56,6 +56,7 @@ fn only_its_own_agent_can_have_a_worker_restarted_and_nobody_stops_for_that() {
         let load = WorkerLoad {
             worker: worker.clone(),
             gpus: None,
+            steps: None,
             restart_reason: Some("its GPU is too hot".to_owned()),
         };
         cluster.report_load(node, report(None, vec![load]));

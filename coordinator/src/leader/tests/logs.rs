@@ -38,6 +38,7 @@ fn take_request_ids<L: Log>(fixture: &mut Fixture<L>) -> Vec<u64> {
         | AgentDirective::InjectFault { .. }
         | AgentDirective::Clean(_)
         | AgentDirective::ClearFaults
+        | AgentDirective::ReportStacks(_)
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
         | AgentDirective::DeleteAbandonedSlices(_)

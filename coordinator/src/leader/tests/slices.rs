@@ -46,6 +46,7 @@ fn take_slice_request(fixture: &mut Fixture<InMemoryLog>) -> Option<(u64, SliceF
         | AgentDirective::InjectFault { .. }
         | AgentDirective::Clean(_)
         | AgentDirective::ClearFaults
+        | AgentDirective::ReportStacks(_)
         | AgentDirective::KeepCopy { .. }
         | AgentDirective::DeleteCopy(_)
         | AgentDirective::DeleteAbandonedSlices(_)

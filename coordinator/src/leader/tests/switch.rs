@@ -561,6 +561,8 @@ fn faster_members_get_more_data_shards_without_a_stop() {
                 is_ring_encrypted: false,
                 waits_for_disk: false,
                 step_times: None,
+                work: Default::default(),
+                pauses: Default::default(),
             };
             fixture.report(index, WorkerReport::Activity(activity));
         }

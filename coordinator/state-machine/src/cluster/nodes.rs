@@ -84,6 +84,9 @@ impl Cluster {
         if self.version < ClusterVersion::EDITIONS {
             offer.newest_edition = 0;
         }
+        if self.version < ClusterVersion::LEARNED_TIMEOUTS {
+            offer.detects_hangs = false;
+        }
         check_offer(&agent.node, &offer)?;
         match self.nodes.get(&agent.node) {
             None => self.add_node(agent, offer),

@@ -27,6 +27,9 @@ impl Command {
             Self::SubmitJob { spec, .. } if spec.has_batch_changes() => {
                 ClusterVersion::BATCH_CHANGES
             }
+            Self::SubmitJob { spec, .. } if spec.learns_timeouts() => {
+                ClusterVersion::LEARNED_TIMEOUTS
+            }
             Self::RecordHangs { .. } => ClusterVersion::HANG_COUNTS,
             Self::FailJob {
                 diagnostic: Some(_),

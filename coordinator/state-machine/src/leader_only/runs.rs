@@ -49,9 +49,14 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
         return None;
     }
     let failure = first_failure(job)?;
-    let mut diagnostic = failure.diagnostic();
+    let has_hung = has_hung(job) && failure.kind() == FailureKind::Worker;
+    let mut diagnostic = match has_hung {
+        true => failure.hang_diagnostic(),
+        false => failure.diagnostic(),
+    };
     let reason = diagnostic.to_string();
     let is_requeued = job.can_be_requeued(cluster.version())
+        && !has_hung
         && failure.is_interruption(cluster, job)
         && job.runs.number < MAX_REQUEUED_RUNS;
     if !is_requeued
@@ -60,6 +65,8 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
         return Some(command);
     }
     if !is_requeued && !job.has_restarts_left() {
+        let advice = "if the program is just slow, raise --step-timeout or command.step_timeout_s";
+        diagnostic.hints.extend(has_hung.then(|| advice.to_owned()));
         let exit_code = failure.report.rank_failure.map(|rank| rank.exit_code);
         return Some(fail(cluster, job, diagnostic, exit_code));
     }
@@ -72,6 +79,12 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
         return Some(requeue(job, first_line(&reason).to_owned()));
     }
     Some(change_run(job, RunChange::Restart { reason }))
+}
+
+/// Whether the leader has stopped the current run because it hung.
+fn has_hung(job: &Job) -> bool {
+    let alarms = job.hangs.and_then(|hangs| hangs.alarms);
+    alarms.is_some_and(|alarms| alarms.last.start == job.runs.number)
 }
 
 /// Ends a command at its time limit. A training job is paused instead, which saves it first.
@@ -231,6 +244,12 @@ impl Failure<'_> {
         let is_in_service = node.is_some_and(Node::is_in_service);
         let could_start = is_in_service && !lacks_files(cluster, job, self.id);
         cause == ExitCause::Killed || (cause == ExitCause::NotStarted && !could_start)
+    }
+
+    /// The description is the reason of the eviction, with the stacks.
+    fn hang_diagnostic(&self) -> Diagnostic {
+        let text = format!("the command hung: {}", self.report.description);
+        from_text(Code::WORKER_HUNG, &text)
     }
 
     fn diagnostic(&self) -> Diagnostic {

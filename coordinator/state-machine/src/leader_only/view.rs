@@ -24,6 +24,7 @@ use convoy_common::metrics::{NO_ACCURACY, NO_LOSS};
 use convoy_common::not_finite::NotFiniteStep;
 use convoy_common::spec::JobSpec;
 use convoy_common::units::MAX_LISTED;
+use convoy_common::watch::WatchedSteps;
 
 use crate::cause::Evidence;
 use crate::cluster::Cluster;
@@ -170,6 +171,8 @@ pub struct LiveState<'a> {
     pub data_wait: Option<&'a DataWait>,
     pub gpus: Option<&'a GpuView>,
     pub stall: Option<&'a StallView>,
+    /// The optimizer steps of a watched command's latest run.
+    pub watched: Option<WatchedSteps>,
     pub ring: Option<&'a RingView>,
     /// Each worker's current errors in writing checkpoints.
     pub write_errors: &'a BTreeMap<WorkerId, Vec<String>>,
@@ -211,7 +214,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         gpus: live.gpus.cloned(),
         stall: stall::current(job, live).cloned(),
         ring: live.ring.cloned(),
-        command: CommandView::new(job),
+        command: CommandView::new(job, live),
         data_shards: match job.kind() {
             JobKind::Training => job.spec.bounds().data_shards,
             JobKind::Command(_) => 0,

@@ -165,3 +165,26 @@ fn released_cluster_version_stores_no_fork_with_other_batches() {
         Err(Rejection::ClusterVersionNeeded { .. })
     ));
 }
+
+#[test]
+fn learned_timeouts_wait_for_the_cluster_version_and_for_an_agent_that_knows_them() {
+    let mut learning = convoy_common::spec::JobSpec::from_json(spec().json()).unwrap();
+    learning.elastic.learn_timeouts = true;
+    let learning = StoredSpec::new(&learning).unwrap();
+    let submitted = Cluster::at_version(ClusterVersion(7)).apply(submission(&learning));
+    assert!(matches!(
+        submitted,
+        Err(Rejection::ClusterVersionNeeded { .. })
+    ));
+
+    for detects_hangs in [false, true] {
+        let mut cluster = cluster_with(NodeOffer {
+            detects_hangs,
+            ..offer(2)
+        });
+        let job = submit_and_schedule(&mut cluster, &learning);
+        assert_eq!(has_slots(&cluster, &job), detects_hangs);
+        let reason = status_message(&cluster, &job);
+        assert_eq!(reason.contains("supports learned timeouts"), !detects_hangs);
+    }
+}

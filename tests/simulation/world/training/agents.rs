@@ -245,6 +245,7 @@ impl World {
             Directive::FindCheckpoint(_) => panic!("no cluster is recovered"),
             Directive::Revocations(_) => panic!("nobody has a certificate"),
             Directive::ClearFaults(_) => panic!("no agent reports a fault"),
+            Directive::ReportStacks(_) => panic!("no command is watched"),
             Directive::DeleteAbandonedSlices(_) => panic!("no agent offers to delete slices"),
             Directive::Clean(_) => panic!("nobody removes jobs"),
             Directive::Disturb(_) => panic!("nobody asks for chaos"),

@@ -368,6 +368,7 @@ impl World {
             is_ring_encrypted: false,
             waits_for_disk: false,
             step_times: None,
+            ..Default::default()
         };
         self.send_report(process, ToCoordinator::Worker(Report::Pulse(pulse)));
     }

@@ -44,6 +44,7 @@ impl Agent {
             // Cancel the running uploads. `take` leaves a fresh `Cancellation` for later ones.
             Directive::CancelUpload(_) => std::mem::take(&mut self.upload_cancellation).cancel(),
             Directive::ClearFaults(_) => self.clear_faults().await,
+            Directive::ReportStacks(worker) => self.report_stacks(worker),
             Directive::Clean(directive) => self.clean(directive),
             Directive::ReadLog(read) => self.handle_read(read),
             Directive::Disturb(v1::Disturb { request, fault }) => self.inject_fault(request, fault),

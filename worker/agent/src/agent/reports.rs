@@ -7,6 +7,8 @@ use convoy_common::limits::MAX_LOG_READS;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_wire::owner::parse_job_owner;
+use convoy_wire::parse_worker_ref;
+use convoy_wire::stacks::process_stacks;
 use tokio::time::timeout;
 
 use super::{Agent, Event};
@@ -77,6 +79,19 @@ impl Agent {
     pub(super) fn clean(&self, directive: v1::Clean) {
         let context = Arc::clone(&self.context);
         self.respond_in_session(move || cleaning::clean(&context, &directive));
+    }
+
+    /// Responds with the stacks of a watched command's worker.
+    pub(super) fn report_stacks(&self, worker: v1::WorkerRef) {
+        let context = Arc::clone(&self.context);
+        self.respond_in_session(move || {
+            let parsed = parse_worker_ref(Some(&worker));
+            let stacks = parsed.map(|parsed| context.watched.read_stacks(&parsed));
+            Report::WorkerStacks(v1::WorkerStacks {
+                worker: Some(worker),
+                stacks: stacks.ok().map(process_stacks),
+            })
+        });
     }
 
     /// Runs `work` on a blocking thread. Responds only in the current session, since the next

@@ -91,7 +91,11 @@ class Batch:
 
     def loaded_file(self) -> int:
         while self.file is None:
-            self.wait(self)
+            convoy_native.set_waiting_for_batch(True)
+            try:
+                self.wait(self)
+            finally:
+                convoy_native.set_waiting_for_batch(False)
         return self.file
 
     def __del__(self) -> None:

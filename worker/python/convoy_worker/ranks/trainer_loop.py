@@ -55,6 +55,7 @@ class TrainerLoopReplica(Replica):
     def note_validation_batch(self) -> None:
         if self.is_training and self.validation_start is None:
             self.validation_start = time.perf_counter()
+            convoy_native.set_validating()
         # The check of a script takes a change of this text for progress.
         self.validation_batches += 1
         convoy_native.set_activity(f"validating (batch {self.validation_batches} of this process)")

@@ -15,6 +15,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+import convoy_native
 import torch
 from torch import Tensor
 
@@ -41,6 +42,24 @@ def never_run_uncompiled() -> None:
     for option in FAIL_AT_LIMIT:
         if hasattr(config, option) and not config.suppress_errors:
             setattr(config, option, True)
+
+
+def report_compilations() -> None:
+    """Tells the worker when Dynamo compiles, which takes far longer than a step. Call after
+    building the optimizer, which imports Dynamo, and after a reset, which drops the callbacks.
+    """
+    callbacks: Any = sys.modules.get("torch._dynamo.callback")
+    if callbacks and on_compile_start not in callbacks.callback_handler.start_callbacks:
+        callbacks.on_compile_start(on_compile_start)
+        callbacks.on_compile_end(on_compile_end)
+
+
+def on_compile_start(*_arguments: object) -> None:
+    convoy_native.set_compiling(True)
+
+
+def on_compile_end(*_arguments: object) -> None:
+    convoy_native.set_compiling(False)
 
 
 def has_compiled() -> bool:

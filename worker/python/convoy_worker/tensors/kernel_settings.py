@@ -21,6 +21,7 @@ from convoy_worker.process.errors import Code
 from convoy_worker.process.known_errors import NONDETERMINISTIC_OPERATOR
 from convoy_worker.process.warning_log import Warn
 from convoy_worker.tensors.autograd_graph import graph_nodes, is_opaque
+from convoy_worker.tensors.compilation import report_compilations
 from convoy_worker.tensors.deterministic_kernels import register_kernels
 
 
@@ -85,6 +86,7 @@ class KernelSettings:
         if "torch._dynamo" in sys.modules:
             # Existing compiled graphs still contain fused attention, so discard them.
             torch.compiler.reset()
+            report_compilations()
 
 
 def needs_unfused_attention(error: Exception) -> bool:

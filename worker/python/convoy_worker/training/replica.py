@@ -39,7 +39,11 @@ from convoy_worker.script.seeding import Seeder
 from convoy_worker.script.sources import Sources
 from convoy_worker.script.stated_batch import stated_batch
 from convoy_worker.state.sharded_optimizer import replace_sharded_optimizer
-from convoy_worker.tensors.compilation import never_run_uncompiled, prefer_native_roi_align
+from convoy_worker.tensors.compilation import (
+    never_run_uncompiled,
+    prefer_native_roi_align,
+    report_compilations,
+)
 from convoy_worker.tensors.gpu import digest_on
 from convoy_worker.tensors.kernel_settings import KernelSettings
 from convoy_worker.tensors.packing import Tensors
@@ -217,6 +221,7 @@ class Replica(CheckFiles, BatchLoading, ABC):
         # Apply the kernel settings again, since the script may have changed them.
         self.kernels.apply()
         self.kernels.warn_if_slow(script.warn)
+        report_compilations()
         if self.is_bitwise:
             never_run_uncompiled()
         if self.is_bitwise and self.device.type != "cpu":

@@ -27,6 +27,8 @@ pub(crate) fn liveness(sample: LivenessSample, is_ring_encrypted: bool) -> WireR
         reductions: sample.reductions,
         step_times: sample.step_times.map(step_times),
         is_ring_encrypted,
+        work: common_wire::hangs::work(sample.work).into(),
+        pauses: Some(common_wire::hangs::pauses(sample.pauses)),
     })
 }
 
@@ -45,6 +47,15 @@ pub(crate) fn unwritten(messages: Vec<String>) -> WireReport {
 pub(crate) fn loading() -> WireReport {
     WireReport::Heartbeat(v1::Heartbeat {
         is_loading: true,
+        ..Default::default()
+    })
+}
+
+/// Reports how long a loading worker has waited for a batch. Sent in a heartbeat, like
+/// [`unwritten`].
+pub(crate) fn batch_wait(ms: u64) -> WireReport {
+    WireReport::Heartbeat(v1::Heartbeat {
+        batch_wait_ms: Some(ms),
         ..Default::default()
     })
 }

@@ -1,15 +1,17 @@
 //! Publishes the training thread's current activity, so that a stalled worker can be detected.
 //!
 //! A worker that still sends heartbeats may be stuck inside a step, blocking its whole group. The
-//! training thread therefore records its progress in a few atomics, at negligible cost, and the
-//! session reports them every half second.
+//! training thread therefore records its progress at negligible cost, and the session reports
+//! it every half second.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use convoy_collective::GpuStalls;
+use convoy_common::hangs::{Pauses, Work};
 use convoy_common::ids::{Generation, Phase, Position, StepIndex};
+use convoy_step::pauses;
 use convoy_step::reduce::{ReduceError, ReduceTag, Reducer};
 use convoy_step::times::StepTimes;
 
@@ -80,6 +82,8 @@ pub(crate) struct LivenessSample {
     pub(crate) computed: ComputeTotals,
     /// Moving averages of the step phases, once a step has completed.
     pub(crate) step_times: Option<StepTimes>,
+    pub(crate) work: Work,
+    pub(crate) pauses: Pauses,
 }
 
 /// Marks the thread as training until dropped.
@@ -148,7 +152,7 @@ impl Liveness {
     /// Runs `work` that is not part of training, and so is exempt from the step timeout.
     pub(super) fn untimed<T>(&self, work: impl FnOnce() -> T) -> T {
         let was_training = self.is_training.swap(false, Ordering::AcqRel);
-        let result = work();
+        let result = pauses::with_full_timeout(work);
         self.tick();
         self.is_training.store(was_training, Ordering::Release);
         result
@@ -208,14 +212,21 @@ impl Liveness {
         let has_step_times = self.has_step_times.load(Ordering::Acquire);
         let [shard, data, forward, backward, reduction, update] =
             self.means.each_ref().map(MovingAverage::get);
+        let is_gpu_waiting = self.gpu_stalls().is_stalled();
+        if is_gpu_waiting {
+            // The thread may be blocked by its GPU, and so in fact by other members.
+            pauses::discard_pause();
+        }
+        let (work, pauses) = pauses::current();
         let sample = LivenessSample {
+            work,
+            pauses,
             position: Position {
                 generation: Generation(self.generation.load(Ordering::Relaxed)),
                 step: StepIndex(self.step.load(Ordering::Relaxed)),
                 phase: phase.unwrap_or_default(),
             },
-            waits_for_others: self.is_waiting.load(Ordering::Relaxed)
-                || self.gpu_stalls().is_stalled(),
+            waits_for_others: self.is_waiting.load(Ordering::Relaxed) || is_gpu_waiting,
             waits_for_disk: self.waits_for_disk.load(Ordering::Relaxed),
             progress_ticks: self.progress_ticks.load(Ordering::Relaxed),
             reductions: self.reductions.load(Ordering::Relaxed),
@@ -279,8 +290,10 @@ impl Liveness {
     /// Like `wait`, but for a reduction that older workers don't count. The wait must still be
     /// reported, or the coordinator would conclude that this worker hangs.
     pub(super) fn wait_uncounted<T>(&self, wait: impl FnOnce() -> T) -> T {
+        pauses::record_progress();
         self.is_waiting.store(true, Ordering::Relaxed);
         let result = wait();
+        pauses::discard_pause();
         self.is_waiting.store(false, Ordering::Relaxed);
         self.tick();
         result
@@ -297,6 +310,7 @@ impl Liveness {
 
     pub(super) fn tick(&self) {
         self.progress_ticks.fetch_add(1, Ordering::Relaxed);
+        pauses::record_progress();
     }
 }
 

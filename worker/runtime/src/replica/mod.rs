@@ -39,6 +39,7 @@ mod stopwatch;
 #[cfg(test)]
 mod tests;
 mod training;
+mod work;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;

@@ -11,12 +11,14 @@ use std::time::Instant;
 
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::Activity;
+use convoy_common::hangs::Work;
 use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, ShardIndex};
 use convoy_engine::{Comparison, EngineError, GroupVersion, StepRequest};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_step::activity;
 use convoy_step::counts::CheckpointStatus;
 use convoy_step::logged_values::NamedValues;
+use convoy_step::pauses::{self, with_full_timeout};
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::StepReport;
 
@@ -205,9 +207,10 @@ impl Training {
             let task = self.next_task(successor, group);
             self.allow_postponing(task, group);
             self.liveness.start_task(self.agenda.position());
+            let timed = pauses::Task::start(self.work_of(task));
             match task {
                 WorkerTask::Step { epoch } if pause.is_reached(epoch) => {
-                    self.wait_for_pause(group, sender)?;
+                    with_full_timeout(|| self.wait_for_pause(group, sender))?;
                 }
                 WorkerTask::Step { epoch } => self.step(epoch, group, sender)?,
                 WorkerTask::Save(due) => self.save(pause.require(due), group, sender)?,
@@ -215,6 +218,7 @@ impl Training {
                 WorkerTask::Switch => return Ok(self.switch.take()),
                 WorkerTask::Done => return Ok(None),
             }
+            timed.complete();
         }
     }
 
@@ -227,7 +231,7 @@ impl Training {
     ) -> Result<(), EngineError> {
         // This member's term of a sum that is zero unless two members disagree on a data shard; see
         // `consistency`.
-        let comparison = self.compare_shard()?;
+        let comparison = with_full_timeout(|| self.compare_shard())?;
         let members = group.ring.world();
         let Position {
             generation, step, ..
@@ -278,6 +282,8 @@ impl Training {
         self.curves.record_step(&self.progress, learning_rate);
         sender.publish(&self.progress);
         self.record_losses(request.tag, report, values, group)?;
+        // What follows is rare, and slower than a step.
+        pauses::set_work(Work::Other);
         if report.skipped {
             self.diagnose(step, group, sender);
         }

@@ -136,6 +136,19 @@ impl Worker<'_> {
         }
     }
 
+    /// While the job is loading, reports any progress and any wait for a batch.
+    pub(super) async fn report_loading(&mut self) {
+        if self.dataset.is_some() {
+            return;
+        }
+        if self.loading.has_progressed() {
+            self.send(convert::loading()).await;
+        }
+        if let Some(ms) = convoy_step::pauses::batch_wait_ms() {
+            self.send(convert::batch_wait(ms)).await;
+        }
+    }
+
     pub(super) async fn report_data_wait(&mut self) {
         // A wait for the store blocks this worker if the training thread has just run into it, or
         // if the job is still loading (`dataset` is not set yet).

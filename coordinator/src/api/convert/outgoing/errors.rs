@@ -61,7 +61,7 @@ fn plain_status(error: &LeaderError) -> Status {
         LeaderError::FaultNotSent { .. } => Status::aborted(text),
         LeaderError::Replaced { .. } | LeaderError::DuplicateAgent { .. } => Status::aborted(text),
         LeaderError::State(_)
-        | LeaderError::EditionTooNew { .. }
+        | LeaderError::KeyTooNew(_)
         | LeaderError::Protocol { .. }
         | LeaderError::MembershipChange(_)
         | LeaderError::NodeUnreachable { .. }

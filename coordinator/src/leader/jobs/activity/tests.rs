@@ -82,12 +82,14 @@ impl Group {
                 is_ring_encrypted: false,
                 waits_for_disk: false,
                 step_times: None,
+                work: Work::Step,
+                pauses: Pauses::default(),
             };
             self.activities.record(&member.worker, activity, self.now);
         }
         let members = self.members.iter().map(|member| &member.worker);
         self.activities
-            .detect_stall(GENERATION, members, TIMEOUT_MS)
+            .detect_stall(GENERATION, members, &Timeouts::fixed(TIMEOUT_MS))
     }
 
     /// Asserts that no stall is detected for `seconds`, and returns the result of the next tick.

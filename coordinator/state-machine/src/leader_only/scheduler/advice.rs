@@ -40,6 +40,14 @@ impl WaitReason {
             Self::UnknownEdition => warning(Code::NO_MATCHING_NODE)
                 .hint("upgrade Convoy on a node")
                 .hint("or submit the job again with --set python.edition=1"),
+            Self::UnknownTimeouts => warning(Code::NO_MATCHING_NODE)
+                .hint("upgrade Convoy on a node")
+                .hint(match job.kind() {
+                    JobKind::Training => {
+                        "or submit it again with --set elastic.learn_timeouts=false"
+                    }
+                    JobKind::Command(_) => "or submit it again without --watch",
+                }),
             Self::Fragmented {
                 slots_per_worker,
                 largest,

@@ -48,6 +48,11 @@ pub(super) fn knows_edition(job: &Job, node: &Node) -> bool {
     edition.is_none_or(|edition| edition <= node.offer.newest_edition)
 }
 
+/// Whether the node's agent knows the job's `elastic.learn_timeouts` or `command.watch`.
+pub(super) fn knows_timeouts(job: &Job, node: &Node) -> bool {
+    !job.spec.learns_timeouts() || node.offer.detects_hangs
+}
+
 /// One job's placement constraints.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NodeFilter<'a> {
@@ -120,6 +125,7 @@ impl<'a> NodeFilter<'a> {
             && node.offer.slots >= job.spec.slots_per_worker()
             && fits_in_message(job, node)
             && knows_edition(job, node)
+            && knows_timeouts(job, node)
             && job.may_run_on(node)
             && (!self.keeps_nodes || home_nodes(job).any(|home| home == id))
             && job.request.matches(&node.offer.labels)

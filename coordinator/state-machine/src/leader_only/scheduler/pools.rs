@@ -281,6 +281,7 @@ struct ConstraintKey<'a> {
     slots_per_worker: u32,
     message_bytes_per_slot: usize,
     edition: Option<u32>,
+    learns_timeouts: bool,
     /// See [`NodeFilter::keeps_nodes`].
     nodes_of: Option<&'a JobId>,
 }
@@ -298,6 +299,7 @@ impl<'a> Constraints<'a> {
             slots_per_worker: job.spec.slots_per_worker(),
             message_bytes_per_slot: message_bytes_per_slot(job),
             edition: job.spec.edition(),
+            learns_timeouts: job.spec.learns_timeouts(),
             nodes_of: filter.keeps_nodes.then_some(&job.id),
         };
         // Fast path: consecutive jobs usually have no constraints or, like the jobs of a sweep, the

@@ -8,7 +8,7 @@ use convoy_common::scheduling::UV_LABEL;
 use convoy_common::units::{short_list, size};
 
 use super::Plan;
-use super::fit::{NodeFilter, fits_in_message, knows_edition};
+use super::fit::{NodeFilter, fits_in_message, knows_edition, knows_timeouts};
 use super::replacements::replacement_slots;
 use crate::cluster::Cluster;
 use crate::job::Job;
@@ -62,6 +62,8 @@ pub enum WaitReason {
     SpecTooLarge { bytes: u64 },
     /// No node's agent knows the job's `python.edition`.
     UnknownEdition,
+    /// No node's agent knows the job's `elastic.learn_timeouts` or `command.watch`.
+    UnknownTimeouts,
     /// Enough slots are free, but not on one kind of hardware.
     MixedHardware { wanted: u32 },
     /// Each worker needs several slots on one node, and too few nodes have enough free.
@@ -161,6 +163,9 @@ impl fmt::Display for WaitReason {
             ),
             Self::UnknownEdition => {
                 f.write_str("waiting for a node whose agent knows the spec's python.edition")
+            }
+            Self::UnknownTimeouts => {
+                f.write_str("waiting for a node whose agent supports learned timeouts")
             }
             Self::MixedHardware { wanted } => write!(
                 f,
@@ -355,6 +360,9 @@ fn no_nodes_reason(cluster: &Cluster, job: &Job, wanted: u32) -> WaitReason {
         }
         Some(_) if !labelled().any(|(_, node)| knows_edition(job, node)) => {
             WaitReason::UnknownEdition
+        }
+        Some(_) if !labelled().any(|(_, node)| knows_timeouts(job, node)) => {
+            WaitReason::UnknownTimeouts
         }
         Some(_) => WaitReason::Excluded { wanted },
     }

@@ -5,8 +5,10 @@ use convoy_common::command::LOST_NODE_TIMEOUT;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::job_kind::JobKind;
 use convoy_common::units::{duration, short_list};
+use convoy_common::watch::describe_steps;
 
 use super::wording::note;
+use super::{LiveState, stall};
 use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::moved_commands;
@@ -14,16 +16,21 @@ use crate::node::Node;
 use crate::spec::RestartPolicy;
 use crate::text::pluralize;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct CommandView {
     pub policy: RestartPolicy,
     pub restarts: u32,
     pub slots_per_worker: u32,
     pub exit_code: Option<u8>,
+    pub is_watched: bool,
+    pub steps: Option<u64>,
+    pub steps_per_second: Option<f32>,
 }
 
 impl CommandView {
-    pub(super) fn new(job: &Job) -> Option<Self> {
+    pub(super) fn new(job: &Job, live: LiveState<'_>) -> Option<Self> {
+        let is_moving = job.is_command_running() && stall::current(job, live).is_none();
+        let speed = live.watched.and_then(|watched| watched.speed());
         match job.kind() {
             JobKind::Training => None,
             JobKind::Command(policy) => Some(Self {
@@ -31,6 +38,9 @@ impl CommandView {
                 restarts: job.runs.restarts,
                 slots_per_worker: job.spec.slots_per_worker(),
                 exit_code: job.runs.exit_code,
+                is_watched: job.spec.is_watched(),
+                steps: live.watched.map(|watched| watched.steps),
+                steps_per_second: speed.filter(|_| is_moving),
             }),
         }
     }
@@ -38,7 +48,7 @@ impl CommandView {
 
 /// The status message of a command job that has not ended. Returns `None` for other jobs, and while
 /// the job only waits for slots.
-pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<Diagnostic> {
+pub(super) fn reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Option<Diagnostic> {
     if job.phase.is_over() {
         return None;
     }
@@ -69,12 +79,21 @@ pub(super) fn reason(cluster: &Cluster, job: &Job) -> Option<Diagnostic> {
     if nodes.is_empty() {
         return Some(note(Code::FINISHING, "finishing"));
     }
+    if let Some(stall) = stall::current(job, live) {
+        return Some(note(Code::STALLED, &stall.reason));
+    }
     let (code, verb) = match job.is_command_running() {
         true => (Code::RUNNING, "running"),
         false => (Code::STARTING, "starting"),
     };
     let slots = pluralize(job.size() * job.spec.slots_per_worker(), "slot");
-    let headline = format!("{verb} with {slots} on {}", short_list(nodes));
+    let mut headline = format!("{verb} with {slots} on {}", short_list(nodes));
+    if let Some(watched) = live.watched {
+        headline = format!(
+            "{headline}; {}",
+            describe_steps(watched.steps, watched.speed())
+        );
+    }
     Some(note(code, headline))
 }
 

@@ -53,7 +53,7 @@ pub(super) fn reason(
 }
 
 fn phase_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Diagnostic {
-    if let Some(reason) = super::command::reason(cluster, job) {
+    if let Some(reason) = super::command::reason(cluster, job, live) {
         return reason;
     }
     if let Some(stall) = stall::current(job, live) {
