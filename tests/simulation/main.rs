@@ -7,6 +7,7 @@
 //! `CONVOY_SIMULATION_SECONDS=N` is the time budget of the long run.
 
 mod command_nodes;
+mod false_alarms;
 mod mutations;
 mod queue;
 mod record;
