@@ -88,6 +88,9 @@ pub const MAX_ASSIGNMENT_BYTES: usize = 2 << 10;
 /// Duration of a fault injected by a chaos test, so that a forgotten fault ends within an hour.
 pub const MAX_FAULT_MS: u64 = 3_600_000;
 
+/// The strongest throttling of a chaos test, which still lets a worker send its heartbeats.
+pub const MAX_THROTTLE_PERCENT: u32 = 95;
+
 /// Skipped steps listed individually: enough to see where a divergence started. A diverged job
 /// skips every step.
 pub const MAX_LISTED_SKIPPED_STEPS: usize = 100;

@@ -10,6 +10,7 @@ use serde_json::Value;
 use crate::gpus::Gpus;
 use crate::training::{weights_and_loss, with_randomness_and_state};
 
+const GPU_LOST: &str = include_str!("../scenarios/gpu-lost.toml");
 const WORKERS_KILLED: &str = include_str!("../scenarios/workers-killed.toml");
 
 #[test]
@@ -36,6 +37,31 @@ fn killed_workers_lose_no_samples_and_do_not_change_the_result() {
     assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     let report: Value = serde_json::from_slice(&fs::read(report).unwrap()).unwrap();
     assert_eq!(report["passed"], true, "{:#}", report["checks"]);
+}
+
+#[test]
+#[ignore = "trains four jobs"]
+fn long_scenario_of_a_lost_gpu_passes_only_if_the_agent_hears_from_the_driver() {
+    let Some(gpus) = Gpus::at_least(1) else {
+        return;
+    };
+    for (key, code, finding) in [
+        ("", 0, "its GPU was taken out of service"),
+        ("undefended = true", 1, "not taken out of service"),
+    ] {
+        let folder = TestFolder::new();
+        let scenario = folder.path().join("gpu-lost.toml");
+        fs::write(&scenario, format!("{GPU_LOST}{key}")).unwrap();
+        let mut command = gpus.convoy();
+        command
+            .arg("chaos")
+            .arg(scenario)
+            .args(["--gpus", "--plain", "--data-dir"])
+            .arg(folder.path().join("clusters"));
+        let outcome = Run::start(command, folder.path()).wait_long();
+        assert_eq!(outcome.code, Some(code), "{}", outcome.text);
+        assert!(outcome.text.contains(finding), "{}", outcome.text);
+    }
 }
 
 /// Trains the small job. Returns its result, and the logs of all workers that it started.

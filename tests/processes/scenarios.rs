@@ -1,6 +1,8 @@
 //! Runs the fault scenarios in `tests/scenarios` with `convoy chaos`. Checks their outcomes, not
 //! their timing.
 
+mod defences;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;

@@ -9,7 +9,9 @@
 //! at the end and on Ctrl-C.
 
 mod arguments;
+mod bucket;
 mod checks;
+mod defences;
 mod disk_replacement;
 mod dispatch;
 mod drains;
@@ -150,13 +152,11 @@ impl ChaosRun {
             record.drop_missed_from_step(progress.steps);
         }
         driver.clean_up().await;
-        let idle_checks = match &self.idle_jobs {
-            Some(idle_jobs) => {
-                screen.print_line("fetching the finished job's model and resuming the paused job");
-                idle_jobs.check(driver).await
-            }
-            None => Vec::new(),
-        };
+        let mut further_checks = driver.check_defences(scenario, &job).await?;
+        if let Some(idle_jobs) = &self.idle_jobs {
+            screen.print_line("fetching the finished job's model and resuming the paused job");
+            further_checks.extend(idle_jobs.check(driver).await);
+        }
         let reference = self
             .reference_weights(&job, &view, &scenario.checks, &mut screen)
             .await?;
@@ -167,7 +167,7 @@ impl ChaosRun {
             &view,
             &record,
             reference,
-            idle_checks,
+            further_checks,
         )
         .await
     }
@@ -235,7 +235,7 @@ impl ChaosRun {
         view: &v1::JobView,
         record: &ChaosRecord,
         reference: ReferenceWeights,
-        idle_checks: Vec<Check>,
+        further_checks: Vec<Check>,
     ) -> anyhow::Result<bool> {
         let driver = self.driver.as_ref().context("there is no cluster")?;
         let audit = audit_job(&driver.jobs, job).await;
@@ -250,7 +250,7 @@ impl ChaosRun {
             reference,
             crashes: driver.local.as_ref().map(LocalCluster::crashes),
         };
-        let checks = [run_checks(&outcome, &scenario.checks), idle_checks].concat();
+        let checks = [run_checks(&outcome, &scenario.checks), further_checks].concat();
         let report = ChaosReport {
             scenario: &scenario.name,
             seed: scenario.seed,

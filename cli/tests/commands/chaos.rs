@@ -67,3 +67,21 @@ fn fault_after_the_last_epoch_is_rejected_up_front() {
     assert!(output.stderr.contains(reason), "{}", output.stderr);
     assert!(!dir.path().join(".convoy").exists());
 }
+
+#[test]
+fn fault_that_the_job_cannot_have_and_a_malformed_override_are_rejected_up_front() {
+    let dir = TestDir::new();
+    let spec = "name = 'a'\npython.script = 'a.py'\ncheckpoints.folder = 'out'\n\
+                training = { epochs = 1, global_batch = 8 }";
+    fs::write(dir.path().join("job.toml"), spec).unwrap();
+    for (line, reason) in [
+        ("chaos gpu-lost", "add --gpus"),
+        ("chaos bucket-down --spec job.toml", "job.toml has none"),
+        ("chaos worker-hung --spec job.toml --set a=1", "unknown key"),
+    ] {
+        let output = dir.convoy(&Vec::from_iter(line.split(' ')));
+        assert_eq!(output.code, Some(2), "{}", output.stderr);
+        assert!(output.stderr.contains(reason), "{}", output.stderr);
+    }
+    assert!(!dir.path().join(".convoy").exists());
+}

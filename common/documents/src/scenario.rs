@@ -108,6 +108,10 @@ pub struct ScenarioJob {
     /// Overrides the spec's epochs. The job should outlast the faults.
     #[garde(range(min = 1, max = 1_000_000))]
     pub epochs: Option<u32>,
+    /// Overrides of other keys of the spec, each as `KEY=VALUE` like `--set`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[garde(length(max = 64))]
+    pub set: Vec<String>,
     /// Upload the inputs even if the nodes have them, as `convoy submit --upload` does.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[garde(skip)]
@@ -121,6 +125,7 @@ impl Default for ScenarioJob {
             workers: 3,
             min_workers: None,
             epochs: None,
+            set: Vec::new(),
             upload: false,
         }
     }
@@ -148,6 +153,10 @@ pub struct ScenarioChecks {
     /// Repeat the job without faults and compare the weights bit for bit.
     #[garde(skip)]
     pub reference: bool,
+    /// Require that Convoy acts on each scheduled hang, wrong gradient, throttled worker, GPU
+    /// fault, spot notice and outage of a bucket.
+    #[garde(skip)]
+    pub defences: bool,
     /// Expected SHA-256 of the final weights, in hexadecimal. Replaces the reference run.
     #[garde(inner(custom(rules::sha256)))]
     pub weights_sha256: Option<String>,
@@ -167,6 +176,7 @@ impl Default for ScenarioChecks {
     fn default() -> Self {
         Self {
             reference: true,
+            defences: true,
             weights_sha256: None,
             least_goodput: None,
             longest_recovery_s: None,
@@ -217,17 +227,22 @@ impl Scenario {
         self.fault.iter().chain(random)
     }
 
+    /// Whether any fault has this action.
+    #[must_use]
+    pub fn has_action(&self, action: Action) -> bool {
+        self.faults().any(|fault| fault.action == action)
+    }
+
     /// Whether any fault fills a disk.
     #[must_use]
     pub fn fills_disk(&self) -> bool {
-        self.faults().any(|fault| fault.action == Action::FillDisk)
+        self.has_action(Action::FillDisk)
     }
 
     /// Whether any fault replaces a node's disk.
     #[must_use]
     pub fn replaces_disks(&self) -> bool {
-        self.faults()
-            .any(|fault| fault.action == Action::ReplaceDisk)
+        self.has_action(Action::ReplaceDisk)
     }
 
     /// Applies `short`, if present. Faults with `at_step` are retained, since the number of steps

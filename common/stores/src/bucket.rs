@@ -29,7 +29,7 @@ use crate::error::AttemptError;
 use crate::retry::{MAX_ATTEMPTS, Retrier};
 use crate::transfer::Range;
 use crate::upload_body::UploadBody;
-use crate::{Environment, RemoteFile, StoreError};
+use crate::{Environment, InjectedOutage, RemoteFile, StoreError};
 use aws::Aws;
 use denials::CREDENTIAL_ERRORS;
 use google::Google;
@@ -275,6 +275,7 @@ impl Bucket {
         unsigned: &dyn Fn(String) -> Result<Request<()>, AttemptError>,
         body: Option<UploadBody<'_>>,
     ) -> Result<Response<Body>, AttemptError> {
+        InjectedOutage::check()?;
         let mut changed_region = false;
         let mut reloaded_credentials = false;
         loop {

@@ -13,6 +13,7 @@ mod client;
 mod environment;
 mod error;
 mod hub;
+mod injected_outage;
 #[cfg(any(test, feature = "mock"))]
 pub mod mock;
 mod outages;
@@ -46,6 +47,7 @@ pub use convoy_common::redaction::redacted;
 pub use environment::Environment;
 pub use error::StoreError;
 pub use hub::{HubClient, HubFileInfo};
+pub use injected_outage::InjectedOutage;
 pub use outages::{retry_reason, upload_retry_reason};
 pub use parts::{Cancellation, MAX_CONNECTIONS};
 pub use post::{PostError, post_json};

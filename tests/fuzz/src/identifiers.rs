@@ -5,7 +5,7 @@ use std::fmt::{Debug, Display};
 
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::ids::{JobId, NodeId};
-use convoy_common::relay::{MAX_RELAY_REQUEST_BYTES, RelayRequest};
+use convoy_common::relay::{MAX_RELAY_REQUEST_BYTES, RelayRequest, WorkerFault};
 use convoy_wire::redirect::{FOLLOWER, LEADER, ROLE, Redirect};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
@@ -61,6 +61,7 @@ pub(crate) fn fuzz_opening(bytes: &[u8]) {
     // Decode the line the way the relay does.
     let line = String::from_utf8_lossy(bytes);
     assert_display_round_trips(&line, |line| line.parse::<RelayRequest>());
+    assert_display_round_trips(&line, |line| line.parse::<WorkerFault>());
     if let Ok(relay_request) = line.parse::<RelayRequest>() {
         let formatted = relay_request.to_string();
         assert!(formatted.len() <= MAX_RELAY_REQUEST_BYTES, "{formatted:?}");
@@ -77,6 +78,8 @@ pub(crate) fn opening_seeds() -> Vec<Vec<u8>> {
     let longest_host = "a".repeat(253);
     vec![
         b"worker [fd00::5]:7800\n".to_vec(),
+        b"faults toy-1 2 7\n".to_vec(),
+        b"wrong-gradient 1500\n".to_vec(),
         b"door 127.0.0.1:7800\n".to_vec(),
         format!("coordinator http://{longest_host}:65535\n").into_bytes(),
     ]

@@ -342,6 +342,8 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-process",
             "convoy-proto",
             "convoy-status",
+            // Its mock bucket, for chaos scenarios.
+            "convoy-stores",
             "convoy-telemetry",
         ],
     ),

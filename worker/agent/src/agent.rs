@@ -142,11 +142,11 @@ pub(crate) async fn run(
     let shared_status = SharedStatus::new(AgentStatus::new(hello.node_id.clone(), slots));
     listeners.serve_metrics(&shared_status).await?;
     recovery::remove_leftovers(&context);
-    let (chaos, context) = with_chaos(allow_chaos, context).await?;
+    let (events, inbox) = mpsc::unbounded_channel();
+    let (chaos, context) = with_chaos(allow_chaos, context, spot, events.clone()).await?;
     health::watch_gpus(&context, gpu_busy_mib)?;
     let inputs = Inputs::new(Arc::clone(&context), hello.node_id.clone().try_into()?);
     let mut hello = listeners.serve_copies(hello, &inputs).await?;
-    let (events, inbox) = mpsc::unbounded_channel();
     shutdown::watch_for_spot_notice(spot, events.clone())?;
     let (node_health, withheld) = health::init(slots, runs_trials, &mut hello, &shared_status);
     let cluster_file = recovery::load_cluster_file(&context, &mut hello)?;

@@ -97,7 +97,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "ADDRESS:PORT")]
     metrics_listen: Option<SocketAddr>,
     /// Allow chaos tests to kill and pause processes, disconnect this node, corrupt checkpoints and
-    /// fill disks; same as `allow_chaos` in the configuration file.
+    /// gradients, and fill disks; same as `allow_chaos` in the configuration file.
     #[arg(long)]
     allow_chaos: bool,
     /// Offer all slots without checking that workers can start; with a single node, the failing job

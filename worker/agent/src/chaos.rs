@@ -1,8 +1,8 @@
 //! Injects faults on this node for chaos tests, if the agent was started with `allow_chaos`.
 //!
-//! [`fault`] defines the faults. [`processes`] and [`disks`] apply theirs directly. Connections
-//! pass through the [`relay`], which delays or blocks them as set in [`links`]. A timed fault is
-//! undone when it expires, at [`Chaos::clear_faults`], or when the agent exits for any reason.
+//! [`fault`] defines the faults. [`processes`], [`disks`] and [`simulated`] apply theirs directly.
+//! Connections pass through the [`relay`], which delays or blocks them as set in [`links`]. A timed
+//! fault is undone when it expires, at [`Chaos::clear_faults`], or when the agent exits.
 //!
 //! Without `allow_chaos`, none of this runs, not even the relay.
 
@@ -12,6 +12,8 @@ mod links;
 mod processes;
 mod relay;
 mod responses;
+mod simulated;
+mod worker_faults;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,7 +26,7 @@ use convoy_common::ids::{JobId, WorkerRef};
 use convoy_process::{Child, Signal, force_exit};
 use convoy_proto::v1;
 use tokio::task::{JoinError, JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::sync::locked;
 use crate::worker_process::WorkerContext;
@@ -33,6 +35,8 @@ use fault::{Fault, InvalidFault, LinkFault};
 use processes::ProcessError;
 use relay::Relay;
 use responses::{FaultResponse, NO_KEY, ResponseCache};
+
+pub(crate) use simulated::SpotNotices;
 
 /// Time for a response to be sent before a fault that silences the agent. Sending takes a few
 /// milliseconds.
@@ -69,10 +73,12 @@ pub(crate) enum ChaosError {
 }
 
 /// Injects faults on this node.
-#[derive(Debug)]
 pub(crate) struct Chaos {
     relay: Arc<Relay>,
     context: Arc<WorkerContext>,
+    /// The processes of the node's workers, some of which may have exited.
+    workers: Arc<Mutex<Vec<Child>>>,
+    spot_notices: SpotNotices,
     /// Each task holds a guard that undoes its fault when dropped.
     active_faults: Mutex<JoinSet<()>>,
     /// Locked during injection. This serializes faults, so that clearing them can't miss one that
@@ -84,6 +90,7 @@ impl Chaos {
     /// Starts the relay, and routes all connections to other nodes through it.
     pub(crate) async fn start(
         mut context: WorkerContext,
+        spot_notices: SpotNotices,
     ) -> io::Result<(Arc<Self>, Arc<WorkerContext>)> {
         let (relay, address) = Relay::start(&context.data_plane).await?;
         context.endpoints = context.endpoints.with_relay(address);
@@ -92,11 +99,20 @@ impl Chaos {
         let chaos = Self {
             relay,
             context: Arc::clone(&context),
+            workers: Arc::default(),
+            spot_notices,
             active_faults: Mutex::default(),
             responses: Default::default(),
         };
         tracing::warn!(relay = %address, "chaos is allowed on this node: `convoy chaos` can inject faults here");
         Ok((Arc::new(chaos), context))
+    }
+
+    /// Makes a new worker subject to the throttling of the whole node.
+    pub(crate) fn on_worker_started(&self, process: Child) {
+        let mut workers = locked(&self.workers);
+        workers.retain(|worker| worker.exit().is_none());
+        workers.push(process);
     }
 
     /// Injects a fault at most once per idempotency key, and passes a one-sentence result to
@@ -151,6 +167,17 @@ impl Chaos {
             Ok(Fault::PauseWorker { worker, duration }) => {
                 respond(self.pause(&worker, processes, duration));
             }
+            Ok(Fault::InWorker(fault)) => respond(self.inject_in_worker(fault)),
+            Ok(Fault::Throttle {
+                worker,
+                percent,
+                duration,
+            }) => respond(self.throttle(worker, processes, percent, duration)),
+            Ok(Fault::SpotNotice { is_seen, period }) => respond(self.reclaim(is_seen, period)),
+            Ok(Fault::BucketOutage {
+                allows_retries,
+                duration,
+            }) => respond(self.fail_buckets(allows_retries, duration)),
             Ok(Fault::DamageCheckpoint { job, step }) => {
                 let damaged = self.with_checkpoint_folder(job, move |folder, job| {
                     disks::damage(folder, job, step)
@@ -178,6 +205,7 @@ impl Chaos {
 
     async fn undo_all(&self) {
         self.relay.update_links(|links| *links = Default::default());
+        self.relay.subscribers.clear_faults();
         let mut active_faults = std::mem::take(&mut *locked(&self.active_faults));
         // Aborting the tasks drops their guards, which undoes the faults.
         active_faults.shutdown().await;
@@ -209,6 +237,29 @@ impl Chaos {
             "paused {worker}{} for {duration:?}",
             pid_suffix(process)
         ))
+    }
+
+    fn throttle(
+        &self,
+        worker: Option<WorkerRef>,
+        running: &Processes,
+        percent: u32,
+        duration: Duration,
+    ) -> Result<String, ChaosError> {
+        let (name, throttled) = match worker {
+            None => ("all workers".to_owned(), Arc::clone(&self.workers)),
+            Some(worker) => {
+                let process = running.get(&worker).cloned();
+                let process = process.ok_or_else(|| ProcessError::NotHere(worker.clone()))?;
+                (worker.to_string(), Arc::new(Mutex::new(vec![process])))
+            }
+        };
+        let throttle = processes::throttle(percent, move || locked(&throttled).clone());
+        self.start_fault(async move {
+            // Throttling ends only by this timeout.
+            let _ = timeout(duration, throttle).await;
+        })?;
+        Ok(format!("throttled {name} by {percent}% for {duration:?}"))
     }
 
     async fn fill_disk(
@@ -247,16 +298,24 @@ impl Chaos {
 
     /// Drops the guard `fault` after `duration`, or when all faults are cleared.
     fn hold_for(&self, fault: impl Send + 'static, duration: Duration) -> Result<(), ChaosError> {
+        self.start_fault(async move {
+            sleep(duration).await;
+            drop(fault);
+        })
+    }
+
+    /// Runs `fault` until it completes, or until all faults are cleared.
+    fn start_fault(
+        &self,
+        fault: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), ChaosError> {
         let mut active_faults = locked(&self.active_faults);
         // Remove the faults that have expired, so that they don't count toward the limit.
         while active_faults.try_join_next().is_some() {}
         if active_faults.len() >= MAX_ACTIVE_FAULTS {
             return Err(ChaosError::TooMany);
         }
-        active_faults.spawn(async move {
-            sleep(duration).await;
-            drop(fault);
-        });
+        active_faults.spawn(fault);
         Ok(())
     }
 }

@@ -7,6 +7,7 @@
 mod fault_file;
 mod hardware_faults;
 mod infiniband;
+mod injected_xids;
 mod leases;
 mod monitor;
 mod occupants;
@@ -61,6 +62,8 @@ struct State {
     holders: BTreeMap<usize, leases::Holder>,
     /// Unlike `faults`, these stay until an admin clears them.
     hardware_faults: fault_file::Faults,
+    /// The faults of chaos tests, which end by themselves and are never saved.
+    injected_faults: fault_file::Faults,
     occupants: occupants::Occupants,
     ports: infiniband::Ports,
     /// The errors of failed trials, by index into `Gpus::all`.
@@ -180,6 +183,7 @@ impl Gpus {
     pub(crate) fn clear_faults(&self) {
         let mut state = locked(&self.state);
         state.hardware_faults.clear();
+        state.injected_faults.clear();
         state.ports.clear_fault();
     }
 
@@ -275,7 +279,10 @@ impl State {
     }
 
     fn hardware_fault(&self, gpu: &Gpu) -> Option<&HardwareFault> {
-        self.hardware_faults.get(gpu.uuid.as_ref().ok()?)
+        let uuid = gpu.uuid.as_ref().ok()?;
+        // An injected fault is fatal, so it takes precedence over a real one that may not be.
+        let injected = self.injected_faults.get(uuid);
+        injected.or_else(|| self.hardware_faults.get(uuid))
     }
 }
 

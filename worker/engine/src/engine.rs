@@ -151,6 +151,10 @@ pub trait Engine {
         shard: ShardIndex,
     ) -> Result<StateDigest, EngineError>;
 
+    /// Multiplies all gradients that this member computes from now on by `factor`, as faulty
+    /// hardware might. Only chaos tests call this.
+    fn distort_gradients(&mut self, factor: f64) -> Result<(), EngineError>;
+
     /// Whether the results of this member's own shards were finite in the latest step.
     fn own_shards(&self) -> OwnShards;
 

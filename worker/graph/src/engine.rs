@@ -156,6 +156,11 @@ impl Engine for GraphEngine {
             .map_err(engine_error)
     }
 
+    fn distort_gradients(&mut self, factor: f64) -> Result<(), EngineError> {
+        self.trainer.distort_gradients(factor);
+        Ok(())
+    }
+
     fn own_shards(&self) -> OwnShards {
         self.trainer.own_shards()
     }

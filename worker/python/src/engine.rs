@@ -262,6 +262,10 @@ impl Engine for ScriptEngine {
         Ok(digest_of_text(&String::from_iter(probe.into_values())))
     }
 
+    fn distort_gradients(&mut self, factor: f64) -> Result<(), EngineError> {
+        crate::interface::calls::distort_gradients(factor)
+    }
+
     fn own_shards(&self) -> OwnShards {
         self.latest.own_shards
     }

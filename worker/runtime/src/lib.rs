@@ -8,6 +8,7 @@
 mod arguments;
 mod convert;
 mod failure;
+mod injected_faults;
 pub mod json_lines;
 mod node_hints;
 mod out_of_memory;

@@ -77,12 +77,11 @@ pub(crate) async fn run(
     let mut listener =
         RingListener::bind_within(args.listen_host, args.data_ports.clone(), &args.access)
             .context("cannot start the worker")?;
-    let relay_port = match args.relay {
-        Some(relay) => Some(RelayPort::open(relay, listener.local_addr()).await?),
-        None => None,
-    };
+    let mut relay_port = None;
     if let Some(relay) = args.relay {
+        relay_port = Some(RelayPort::open(relay, listener.local_addr()).await?);
         listener = listener.with_relay(relay);
+        crate::injected_faults::subscribe(relay, args.me.clone());
     }
     let port = relay_port
         .as_ref()

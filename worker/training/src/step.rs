@@ -117,6 +117,11 @@ impl Trainer {
         Ok(report)
     }
 
+    /// Multiplies the gradients of all later shards by `factor`, as faulty hardware might.
+    pub fn distort_gradients(&mut self, factor: f64) {
+        self.gradient_factor = factor;
+    }
+
     /// Computes and reduces the step, rerunning it after an overflow. Does not change the
     /// replicated state.
     fn compute_outcome(
@@ -244,7 +249,7 @@ impl Trainer {
         }
         let seed = dropout_seed(self.seed, tag.step, batch.request.shard);
         let pass = Pass::Training { seed };
-        let divisor = batch_samples as f64 / scale.factor();
+        let divisor = batch_samples as f64 / scale.factor() / self.gradient_factor;
         let mut inputs = self.prepare_inputs(batch, pass)?;
         self.perturb_images(batch, &mut inputs, pass, divisor)?;
         let ForwardOutput { outputs, loss } = self.forward(batch, &inputs, pass)?;

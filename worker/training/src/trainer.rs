@@ -88,6 +88,8 @@ pub struct Trainer {
     pub(crate) counts_skipped: bool,
     /// See [`Trainer::set_comparison`].
     pub(crate) comparison: u64,
+    /// 1, except in chaos tests; see [`Trainer::distort_gradients`].
+    pub(crate) gradient_factor: f64,
     /// The generation that this member is ready to switch to; 0 for none.
     pub(crate) next_generation: Generation,
     /// The timings of the latest step.
@@ -116,6 +118,15 @@ fn build_gate(
         reductions,
         gradients.collector().cloned(),
     ))
+}
+
+fn build_gradient_sums(
+    spec: &TrainerSpec,
+    named: &[NamedTensor],
+    parameters: &FlatParameters,
+) -> Result<GradientSums, TorchError> {
+    let (reproducibility, shards) = (spec.reproducibility, spec.data_shards);
+    GradientSums::new(reproducibility, shards, named, parameters, spec.device_type)
 }
 
 fn build_optimizer(
@@ -149,9 +160,7 @@ impl Trainer {
         let control = FlatBuffer::zeros(CONTROL_ELEMENTS, Kind::Int64);
         let evaluation_sums = EvaluationSums::new(&model, device_type);
         let named = &model.registry.parameters;
-        let (reproducibility, shards) = (spec.reproducibility, spec.data_shards);
-        let gradients =
-            GradientSums::new(reproducibility, shards, named, &parameters, device_type)?;
+        let gradients = build_gradient_sums(&spec, named, &parameters)?;
         let gate = build_gate(
             &parameters,
             &gradients,
@@ -194,6 +203,7 @@ impl Trainer {
             checkpoint_status: CheckpointStatus::default(),
             counts_skipped: false,
             comparison: 0,
+            gradient_factor: 1.0,
             next_generation: Generation::default(),
             times: StepTimes::default(),
             _hooks: hooks,

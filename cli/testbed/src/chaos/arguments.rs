@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use convoy_cli::arguments::{ClusterFlags, job_id};
+use convoy_cli::settings::Setting;
 use convoy_common::ids::JobId;
 
 /// Options of `convoy chaos`.
@@ -17,6 +18,12 @@ pub struct ChaosArguments {
     /// Use this seed instead of the scenario's.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
+    /// Train this job spec instead of the scenario's job, for the spec's own number of epochs.
+    #[arg(long, value_name = "FILE", conflicts_with = "job")]
+    pub(crate) spec: Option<PathBuf>,
+    /// Override a key of the job's spec; may be repeated.
+    #[arg(long = "set", value_name = "KEY=VALUE", conflicts_with = "job")]
+    pub(crate) settings: Vec<Setting>,
     /// Use the cluster of --coordinator, even if the scenario would start its own.
     #[arg(long)]
     pub(crate) attach: bool,

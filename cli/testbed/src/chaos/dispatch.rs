@@ -56,7 +56,13 @@ pub(super) async fn send_command(
         | FaultCommand::UrgentJob { .. } => {
             return None;
         }
-        FaultCommand::Node(node, fault @ NodeFault::Links(_)) => {
+        FaultCommand::Node(
+            node,
+            fault @ (NodeFault::Links(_)
+            | NodeFault::Throttle(_)
+            | NodeFault::SpotNotice(_)
+            | NodeFault::BucketOutage(_)),
+        ) => {
             // The agent's description does not name its node.
             let injected = chaos.inject_node_fault(node, fault.clone()).await;
             injected.map(|description| format!("{node}: {description}"))

@@ -1,6 +1,7 @@
 //! The main loop of `convoy chaos`: follows a job, injects faults when they are due, and restarts
 //! killed processes of a local cluster.
 
+mod defence_checks;
 mod injection;
 
 use std::time::Duration;
@@ -20,6 +21,7 @@ use convoy_status::JobState;
 use futures::future::{join, join_all};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::defences::Expectation;
 use super::disk_replacement::DiskReplacement;
 use super::drains::Drains;
 use super::fault_queue::{FaultQueue, PendingFault};
@@ -49,6 +51,8 @@ pub(super) struct ChaosDriver {
     drains: Drains,
     urgent: UrgentJobs,
     replacement: Option<DiskReplacement>,
+    /// What the scheduled faults call for, in the order of their injection.
+    expectations: Vec<Expectation>,
 }
 
 impl ChaosDriver {
@@ -62,6 +66,7 @@ impl ChaosDriver {
             drains: Drains::default(),
             urgent: UrgentJobs::default(),
             replacement: None,
+            expectations: Vec::new(),
         }
     }
 

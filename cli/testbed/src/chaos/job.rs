@@ -1,17 +1,22 @@
 //! Builds the spec of the training job of a chaos scenario, and reads its final weights.
 
 use std::env::current_dir;
+use std::path::Path;
 
 use anyhow::Context;
 use convoy_checkpoint::Digest;
 use convoy_cli::display::Screen;
 use convoy_cli::failure::UsageError;
 use convoy_cli::inputs::InputUploader;
+use convoy_cli::settings::{Setting, parse_spec, spec_text};
 use convoy_client::Caller;
+use convoy_common::bucket::is_bucket;
+use convoy_common::document::resolve_paths;
 use convoy_common::spec::{JobSpec, Reproducibility};
-use convoy_documents::scenario::Scenario;
+use convoy_documents::scenario::{Action, Scenario};
 use convoy_proto::v1;
 
+use super::bucket::move_into_bucket;
 use super::local_cluster::LocalCluster;
 use crate::small_job::{SmallJob, SyntheticDataset};
 
@@ -55,17 +60,46 @@ pub(super) async fn upload_inputs(
     Ok(spec.to_json()?)
 }
 
+/// The scenario's overrides of the spec.
+pub(super) fn parse_settings(scenario: &Scenario) -> Result<Vec<Setting>, UsageError> {
+    let parse = |text: &String| {
+        let invalid = |error| UsageError::new(format!("job.set has {text:?}: {error}"));
+        text.parse::<Setting>().map_err(invalid)
+    };
+    scenario.job.set.iter().map(parse).collect()
+}
+
+/// Reads a spec with the scenario's overrides, and leaves its relative paths as they are.
+pub(super) fn read_spec(path: &Path, scenario: &Scenario) -> anyhow::Result<JobSpec> {
+    let bytes = convoy_documents::read_bytes::<JobSpec>(path)?;
+    let name = path.display().to_string();
+    let spec = parse_spec(&bytes, &name, &parse_settings(scenario)?)?;
+    if scenario.has_action(Action::BucketOutage) && !uses_bucket(&spec) {
+        let error = UsageError::new(format!("bucket_outage needs a bucket, but {name} has none"));
+        let hint = "use an s3:// or gs:// address for its data, or for checkpoints.folder";
+        return Err(error.hint(hint).into());
+    }
+    Ok(spec)
+}
+
+fn uses_bucket(spec: &JobSpec) -> bool {
+    let is_in_bucket = |location: &Path| location.to_str().is_some_and(is_bucket);
+    let locations = spec.data_locations();
+    spec.checkpoints.bucket.is_some() || locations.iter().any(|data| is_in_bucket(data))
+}
+
 fn build_spec(scenario: &Scenario, local: Option<&LocalCluster>) -> anyhow::Result<JobSpec> {
     let job = &scenario.job;
     let mut spec = match (&job.spec, local) {
         (Some(path), Some(local)) => {
-            let mut spec: JobSpec = convoy_documents::read(path)?;
+            let mut spec = read_spec(path, scenario)?;
+            resolve_paths(&mut spec, &convoy_documents::base_folder(path)?);
             // Use a fresh folder: job ids restart in a new cluster, and checkpoints are never
             // overwritten.
             spec.checkpoints.folder = local.checkpoints(scenario);
             spec
         }
-        (Some(path), None) => convoy_documents::read_unresolved(path)?,
+        (Some(path), None) => read_spec(path, scenario)?,
         (None, Some(local)) => synthetic_spec(scenario, local)?,
         (None, None) => return Err(no_job_error()),
     };
@@ -86,8 +120,16 @@ fn synthetic_spec(scenario: &Scenario, local: &LocalCluster) -> anyhow::Result<J
         checkpoint_every_epochs: 1,
         workers: scenario.job.workers,
     };
-    let spec = JobSpec::from_json(&job.spec(&local.checkpoints(scenario), &dataset));
-    spec.context("the spec of the synthetic job is invalid")
+    let mut json = job.spec(&local.checkpoints(scenario), &dataset);
+    if let Some(bucket) = &local.bucket {
+        json = move_into_bucket(&json, bucket)?;
+    }
+    let spec = JobSpec::from_json(&json).context("the spec of the synthetic job is invalid")?;
+    let settings = parse_settings(scenario)?;
+    if settings.is_empty() {
+        return Ok(spec);
+    }
+    parse_spec(spec_text(&spec)?.as_bytes(), "the synthetic job", &settings)
 }
 
 /// Whether the spec trains with bitwise reproducibility.

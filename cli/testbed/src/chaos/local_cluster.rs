@@ -10,6 +10,7 @@ use anyhow::Context;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_documents::scenario::{Action, ClusterSize, Scenario};
 use convoy_output::eprint_line;
+use convoy_stores::mock::MockBucket;
 use tokio::time::{Instant, interval};
 
 use super::arguments::ChaosArguments;
@@ -38,6 +39,8 @@ pub(super) struct LocalCluster {
     // Declared first so that agents, and with them their workers, are dropped first.
     agents: BTreeMap<String, ChildProcess>,
     pub(super) coordinators: LocalCoordinators,
+    /// Present if the synthetic job needs a bucket.
+    pub(super) bucket: Option<MockBucket>,
     /// Must be dropped before `folder`, in which it is mounted.
     disk: Option<SmallDisk>,
     network: Network,
@@ -85,16 +88,17 @@ impl LocalCluster {
             // Resize quickly, because scenarios last only seconds.
             "allow_chaos = true\ntimings.resize_ms = 1000\n",
         );
+        let needs_bucket = scenario.has_action(Action::BucketOutage) && scenario.job.spec.is_none();
         let mut cluster = Self {
             agents: BTreeMap::new(),
             coordinators: coordinators.await?,
+            bucket: needs_bucket.then(MockBucket::start),
             disk,
             network,
             folder,
             slots: size.slots,
             gpus: arguments.gpus,
-            has_several_nodes: size.nodes > 1
-                || scenario.faults().any(|fault| fault.action == Action::Add),
+            has_several_nodes: size.nodes > 1 || scenario.has_action(Action::Add),
             restarts: BTreeMap::new(),
             expected_exits: BTreeSet::new(),
             crashes: Vec::new(),

@@ -21,7 +21,9 @@ impl Network {
     /// available.
     pub(super) async fn new(scenario: &Scenario, folder: &Path, nodes: u32) -> Self {
         let mut hosts = Hosts::local();
+        // A mock bucket listens on loopback, which other namespaces can't reach.
         if partitions_nodes(scenario)
+            && !scenario.has_action(Action::BucketOutage)
             && let Ok(nodes) = u8::try_from(nodes)
         {
             match Hosts::create_namespaces(folder, nodes).await {

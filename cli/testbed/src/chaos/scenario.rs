@@ -4,11 +4,10 @@ use std::path::Path;
 
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::count;
-use convoy_common::spec::JobSpec;
-use convoy_documents::scenario::{FaultSpec, Scenario};
+use convoy_documents::scenario::{Action, FaultSpec, Scenario};
 
 use super::arguments::ChaosArguments;
-use super::job::{EPOCHS, no_job_error};
+use super::job::{EPOCHS, no_job_error, parse_settings, read_spec};
 
 macro_rules! built_in {
     ($($name:literal),*) => {
@@ -18,22 +17,39 @@ macro_rules! built_in {
 
 /// Name and text of the scenarios that come with the program.
 const BUILT_IN: &[(&str, &str)] = &built_in!(
+    "bucket-down",
     "disk-full",
     "disks-replaced",
+    "gpu-lost",
     "leader-lost",
     "node-cut-off",
     "nodes-replaced",
     "slow-link",
+    "spot-reclaimed",
     "transfer-broken",
     "urgent-job",
-    "workers-killed"
+    "worker-hung",
+    "worker-throttled",
+    "workers-killed",
+    "wrong-gradient"
 );
 
 /// Reads the scenario, applies command-line overrides and validates it.
 pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenario> {
     let mut scenario = find_scenario(&arguments.scenario)?;
+    if let Some(spec) = &arguments.spec {
+        scenario.job.spec = Some(spec.clone());
+        scenario.job.epochs = None;
+    }
     if arguments.short {
         scenario = scenario.shortened();
+    }
+    let settings = arguments.settings.iter().map(ToString::to_string);
+    scenario.job.set.extend(settings);
+    for setting in parse_settings(&scenario)? {
+        if ["training.epochs", "training.steps"].contains(&setting.key().as_str()) {
+            scenario.job.epochs = None;
+        }
     }
     scenario.seed = arguments.seed.unwrap_or(scenario.seed);
     if arguments.job.is_none() {
@@ -43,11 +59,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
                 let reason = format!("job.spec: there is no file {}", spec.display());
                 return Err(UsageError::new(reason).into());
             }
-            Some(spec) => {
-                convoy_documents::read_unresolved::<JobSpec>(spec)?
-                    .training
-                    .epochs
-            }
+            Some(spec) => read_spec(spec, &scenario)?.training.epochs,
             None => EPOCHS,
         };
         for fault in &scenario.fault {
@@ -61,6 +73,11 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
     if scenario.replaces_disks() && !starts_cluster(&scenario, arguments) {
         let reason = "replace_disk deletes the files of nodes, so it works only on a cluster that the scenario starts; add a [cluster] section, and omit --attach and --job";
         return Err(UsageError::new(reason.to_owned()).into());
+    }
+    let lacks_gpus = starts_cluster(&scenario, arguments) && !arguments.gpus;
+    if scenario.has_action(Action::GpuFault) && lacks_gpus {
+        let error = UsageError::new("gpu_fault needs a job on GPUs".to_owned());
+        return Err(error.hint("add --gpus").into());
     }
     Ok(scenario)
 }

@@ -1,6 +1,9 @@
 //! Resolves a chaos fault, such as "kill a worker", into commands for specific workers, nodes or
 //! coordinators, given a snapshot of the cluster. Does no I/O.
 
+mod coordinators;
+mod workers;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -13,6 +16,11 @@ use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
 use convoy_proto::v1::links::Condition;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
 use serde::Serialize;
+
+use self::coordinators::target_coordinator;
+use self::workers::{select_workers, target_worker};
+
+pub(super) use self::workers::live_workers;
 
 /// The cluster's state when a fault is due.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +36,8 @@ pub(super) struct ClusterSnapshot {
     pub(super) partitionable: Vec<NodeId>,
     /// Whether an urgent job of this scenario is still open.
     pub(super) has_urgent_job: bool,
+    /// The number of the cluster's newest event.
+    pub(super) newest_event: u64,
 }
 
 /// The worker, node or coordinator that a fault affects.
@@ -74,7 +84,7 @@ impl FaultTarget {
     pub(super) fn killed_subject(&self) -> Option<&Subject> {
         let is_kill = matches!(
             self.command,
-            FaultCommand::Node(_, NodeFault::KillAgent(_))
+            FaultCommand::Node(_, NodeFault::KillAgent(_) | NodeFault::SpotNotice(_))
                 | FaultCommand::Coordinator(_, CoordinatorFault::Kill(_))
         );
         self.subject.as_ref().filter(|_| is_kill)
@@ -97,7 +107,17 @@ pub(super) fn resolve_targets(
         Action::Add => add_node(snapshot).map(|target| vec![target]),
         Action::UrgentJob => urgent_job(fault, snapshot).map(|target| vec![target]),
         Action::Resume => Ok(clear_node_faults(fault, snapshot)),
-        Action::Kill | Action::Pause if !fault.target.is_node() => {
+        Action::BucketOutage => live_nodes(fault, snapshot)
+            .map(|node| target_node(fault, node_id(&node.node_id)?, snapshot))
+            .collect(),
+        Action::Kill
+        | Action::Pause
+        | Action::Hang
+        | Action::WrongGradient
+        | Action::Throttle
+        | Action::GpuFault
+            if !fault.target.is_node() =>
+        {
             let workers = select_workers(fault, draw, snapshot)?;
             let selected = workers.into_iter();
             selected
@@ -111,6 +131,11 @@ pub(super) fn resolve_targets(
         | Action::DamageCheckpoint
         | Action::FillDisk
         | Action::ReplaceDisk
+        | Action::Hang
+        | Action::WrongGradient
+        | Action::Throttle
+        | Action::GpuFault
+        | Action::SpotNotice
         | Action::Drain => {
             let nodes = select_nodes(fault, draw, snapshot)?;
             nodes
@@ -127,108 +152,6 @@ fn pick<T>(mut choices: Vec<T>, draw: u64, description: &str) -> Result<T, Strin
         0 => Err(format!("there is no {description}")),
         count => Ok(choices.swap_remove((draw % count as u64) as usize)),
     }
-}
-
-fn target_coordinator(
-    fault: &FaultSpec,
-    draw: u64,
-    snapshot: &ClusterSnapshot,
-) -> Result<FaultTarget, String> {
-    let status = &snapshot.coordinators;
-    let wants_leader = fault.target == Target::Leader;
-    let is_candidate = |member: &&v1::CoordinatorMember| {
-        let progress = member.progress.as_ref();
-        let is_active = progress.is_none_or(|progress| progress.is_active);
-        let is_leader = status.leader == Some(member.id);
-        if wants_leader {
-            is_leader
-        } else {
-            !is_leader && is_active
-        }
-    };
-    let description = match wants_leader {
-        true => "known leader",
-        false => "active follower",
-    };
-    let members = status.members.iter().filter(is_candidate);
-    let member = pick(members.collect(), draw, description)?;
-    let address = member.address.parse();
-    let address =
-        address.map_err(|_| format!("the address of coordinator {} is unknown", member.id))?;
-    let for_ms = fault.duration_ms();
-    let coordinator_fault = match fault.action {
-        Action::Kill => CoordinatorFault::Kill(v1::KillCoordinator {}),
-        Action::Pause => CoordinatorFault::Pause(v1::PauseCoordinator { for_ms }),
-        Action::Partition => CoordinatorFault::Cut(v1::CutCoordinator { for_ms }),
-        Action::Resume
-        | Action::Slow
-        | Action::DamageCheckpoint
-        | Action::FillDisk
-        | Action::Drain
-        | Action::UrgentJob
-        | Action::ReplaceDisk
-        | Action::Add => return Err("this action does not apply to coordinators".to_owned()),
-    };
-    Ok(FaultTarget {
-        subject: Some(Subject::Coordinator(member.id)),
-        command: FaultCommand::Coordinator(address, coordinator_fault),
-    })
-}
-
-fn select_workers<'a>(
-    fault: &FaultSpec,
-    draw: u64,
-    snapshot: &'a ClusterSnapshot,
-) -> Result<Vec<&'a v1::WorkerView>, String> {
-    let live = snapshot
-        .job
-        .workers
-        .iter()
-        .filter(|worker| worker.gone.is_none() && worker.pid > 0)
-        .filter(|worker| WorkerStage::parse(&worker.state) != Some(WorkerStage::Exited));
-    let (mut training, mut joining): (Vec<_>, Vec<_>) = live
-        .partition(|worker| WorkerStage::parse(&worker.state).is_some_and(WorkerStage::is_member));
-    let worker = match (fault.target, fault.rank) {
-        (Target::AllWorkers, _) if training.is_empty() => return Err("no worker trains".to_owned()),
-        (Target::AllWorkers, _) => return Ok([training, joining].concat()),
-        (Target::Newcomer, _) => {
-            // The workers of the first generation are not newcomers.
-            if snapshot.job.generation == 0 {
-                joining.clear();
-            }
-            pick(joining, draw, "worker that is preparing to join")?
-        }
-        (_, Some(rank)) => {
-            training.retain(|worker| worker.rank == rank);
-            pick(training, 0, &format!("worker of rank {rank}"))?
-        }
-        (_, None) => pick(training, draw, "worker that is training")?,
-    };
-    Ok(vec![worker])
-}
-
-fn target_worker(
-    fault: &FaultSpec,
-    worker: &v1::WorkerView,
-    snapshot: &ClusterSnapshot,
-) -> Result<FaultTarget, String> {
-    let reference = v1::WorkerRef {
-        job_id: snapshot.job.job_id.clone(),
-        worker_id: worker.worker_id,
-        incarnation: worker.incarnation,
-    };
-    let node_fault = if fault.action == Action::Pause {
-        NodeFault::PauseWorker(v1::PauseWorker {
-            worker: Some(reference),
-            for_ms: fault.duration_ms(),
-        })
-    } else {
-        NodeFault::KillWorker(reference)
-    };
-    Ok(FaultTarget {
-        subject: Some(Subject::Worker(worker.worker_id)),
-        command: FaultCommand::Node(node_id(&worker.node_id)?, node_fault),
-    })
 }
 
 /// The targeted nodes; for a worker target, the nodes of those workers.
@@ -282,18 +205,7 @@ fn target_node(
     let job_id = snapshot.job.job_id.clone();
     let subject = Some(Subject::Node(node.to_string()));
     let target = |command| Ok(FaultTarget { subject, command });
-    let links = |condition| {
-        NodeFault::Links(v1::Links {
-            peers: match fault.links {
-                Links::All => v1::LinkPeers::All,
-                Links::Workers => v1::LinkPeers::Workers,
-                Links::Coordinators => v1::LinkPeers::Coordinators,
-            }
-            .into(),
-            for_ms,
-            condition: Some(condition),
-        })
-    };
+    let links = |condition| link_fault(fault, condition);
     let node_fault = match fault.action {
         Action::Kill => NodeFault::KillAgent(v1::KillAgent {}),
         Action::Partition
@@ -323,11 +235,49 @@ fn target_node(
         }
         Action::Drain => return target(FaultCommand::Drain(node)),
         Action::ReplaceDisk => return target(FaultCommand::ReplaceDisk(node)),
-        Action::Pause | Action::Resume | Action::Add | Action::UrgentJob => {
-            return Err("this action does not apply to nodes".to_owned());
-        }
+        Action::Throttle => NodeFault::Throttle(v1::Throttle {
+            worker: None,
+            for_ms,
+            percent: fault.percent.unwrap_or(0),
+        }),
+        Action::SpotNotice => spot_notice(fault, snapshot),
+        Action::BucketOutage => NodeFault::BucketOutage(v1::BucketOutage {
+            for_ms,
+            disables_retries: fault.undefended,
+        }),
+        Action::Pause
+        | Action::Resume
+        | Action::Add
+        | Action::UrgentJob
+        | Action::Hang
+        | Action::WrongGradient
+        | Action::GpuFault => return Err("this action does not apply to nodes".to_owned()),
     };
     target(FaultCommand::Node(node, node_fault))
+}
+
+fn link_fault(fault: &FaultSpec, condition: Condition) -> NodeFault {
+    let peers = match fault.links {
+        Links::All => v1::LinkPeers::All,
+        Links::Workers => v1::LinkPeers::Workers,
+        Links::Coordinators => v1::LinkPeers::Coordinators,
+    };
+    NodeFault::Links(v1::Links {
+        peers: peers.into(),
+        for_ms: fault.duration_ms(),
+        condition: Some(condition),
+    })
+}
+
+/// The nodes of a local cluster act as spot machines. In another cluster, each agent's own
+/// configuration decides whether it sees the notice.
+fn spot_notice(fault: &FaultSpec, snapshot: &ClusterSnapshot) -> NodeFault {
+    let is_seen = match fault.undefended {
+        true => Some(false),
+        false => snapshot.is_local.then_some(true),
+    };
+    let for_ms = fault.duration_ms();
+    NodeFault::SpotNotice(v1::SpotNotice { for_ms, is_seen })
 }
 
 /// Commands that clear the faults on the named node, or on all live nodes.

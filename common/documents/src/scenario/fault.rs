@@ -68,6 +68,15 @@ pub struct FaultSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = convoy_common::limits::MAX_DATA_SHARDS))]
     pub workers: Option<u32>,
+    /// The share of its speed that a throttled worker loses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(range(min = 1, max = convoy_common::limits::MAX_THROTTLE_PERCENT))]
+    pub percent: Option<u32>,
+    /// Switch off the defence against a GPU fault, a spot notice or a bucket's outage, to see what
+    /// it prevents.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[garde(skip)]
+    pub undefended: bool,
 }
 
 /// The kind of fault.
@@ -80,7 +89,7 @@ pub enum Action {
     Kill,
     /// SIGSTOP, then SIGCONT after `for_s`. The target is silent, but its connections stay open.
     Pause,
-    /// Ends pauses, link faults and full disks early, on all nodes that match `target`.
+    /// Ends lasting faults early, except drains and urgent jobs, on the nodes that match `target`.
     Resume,
     /// Silently drops the target's traffic. A coordinator is cut off only from the other
     /// coordinators.
@@ -102,6 +111,18 @@ pub enum Action {
     /// Drains a node, restarts it with an empty disk and ends the drain, one node at a time. Only
     /// in a cluster that was started for the scenario.
     ReplaceDisk,
+    /// Blocks a worker's training thread before its next step. It keeps sending heartbeats.
+    Hang,
+    /// Makes a worker compute slightly wrong gradients.
+    WrongGradient,
+    /// Suspends a worker, or all workers of a node, for `percent` of the time.
+    Throttle,
+    /// Hangs a worker, and reports to its agent that its GPU has fallen off the bus.
+    GpuFault,
+    /// Gives a node's agent notice that its machine is reclaimed, and kills it after `for_s`.
+    SpotNotice,
+    /// Fails all requests to buckets, on all nodes or the one that `node` names.
+    BucketOutage,
 }
 
 /// What a fault hits.

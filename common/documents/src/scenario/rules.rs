@@ -107,7 +107,8 @@ fn check_no_trigger(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> 
 
 /// Checks that a fault's action, target and other keys are compatible.
 fn check_fault(fault: &FaultSpec, scenario: &Scenario, fault_path: &KeyPath) -> Vec<Finding> {
-    let mut findings = check_conditional_keys(fault, fault_path);
+    let mut findings = check_action_keys(fault, fault_path);
+    findings.extend(check_target_keys(fault, fault_path));
     findings.extend(check_duration(fault, fault_path));
     if fault.target.is_coordinator() {
         findings.extend(check_coordinator_fault(fault, scenario, fault_path));
@@ -122,6 +123,7 @@ fn check_fault(fault: &FaultSpec, scenario: &Scenario, fault_path: &KeyPath) -> 
     if fault.action == Action::ReplaceDisk {
         findings.extend(check_disk_replacement(fault, scenario, fault_path));
     }
+    findings.extend(check_worker_fault(fault, fault_path));
     let is_slow = fault.action == Action::Slow;
     if is_slow && fault.delay_ms.is_none() && fault.bytes_per_s.is_none() {
         findings.push(
@@ -135,6 +137,20 @@ fn check_fault(fault: &FaultSpec, scenario: &Scenario, fault_path: &KeyPath) -> 
     findings
 }
 
+/// Checks the actions that change how a worker computes.
+fn check_worker_fault(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> {
+    let action = fault.action;
+    if action == Action::Throttle && fault.percent.is_none() {
+        let finding = Finding::value(fault_path.clone(), "throttle needs a strength");
+        return Some(finding.note("set percent, such as 50 for half the speed"));
+    }
+    let needs_worker = [Action::Hang, Action::WrongGradient, Action::GpuFault].contains(&action);
+    (needs_worker && fault.target.is_node()).then(|| {
+        let reason = format!("{action} only applies to workers");
+        Finding::value(fault_path.key("target"), reason).note("use rank to select a worker")
+    })
+}
+
 /// Lasting actions require `for_s`, and instantaneous ones forbid it.
 fn check_duration(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> {
     let action = fault.action;
@@ -144,6 +160,12 @@ fn check_duration(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> {
         | Action::Slow
         | Action::FillDisk
         | Action::UrgentJob
+        | Action::Hang
+        | Action::WrongGradient
+        | Action::Throttle
+        | Action::GpuFault
+        | Action::SpotNotice
+        | Action::BucketOutage
         | Action::Drain => fault.for_s.is_none().then(|| {
             Finding::value(fault_path.clone(), format!("{action} needs a duration"))
                 .note("set for_s, in seconds: otherwise the job may wait forever")
@@ -164,11 +186,10 @@ fn check_duration(fault: &FaultSpec, fault_path: &KeyPath) -> Option<Finding> {
     }
 }
 
-/// Reports keys that require a different action or target.
-fn check_conditional_keys(fault: &FaultSpec, fault_path: &KeyPath) -> Vec<Finding> {
+/// Reports keys that require a different action.
+fn check_action_keys(fault: &FaultSpec, fault_path: &KeyPath) -> Vec<Finding> {
     let action_is = |action| fault.action == action;
     let slow = "action = \"slow\"";
-    // (key, is set, is allowed, what it requires)
     let keys = [
         (
             "delay_ms",
@@ -201,6 +222,25 @@ fn check_conditional_keys(fault: &FaultSpec, fault_path: &KeyPath) -> Vec<Findin
             "action = \"urgent_job\"",
         ),
         (
+            "percent",
+            fault.percent.is_some(),
+            action_is(Action::Throttle),
+            "action = \"throttle\"",
+        ),
+        (
+            "undefended",
+            fault.undefended,
+            [Action::GpuFault, Action::SpotNotice, Action::BucketOutage].contains(&fault.action),
+            "the actions gpu_fault, spot_notice and bucket_outage",
+        ),
+    ];
+    misplaced_keys(&keys, fault_path)
+}
+
+/// Reports keys that require a different target.
+fn check_target_keys(fault: &FaultSpec, fault_path: &KeyPath) -> Vec<Finding> {
+    let keys = [
+        (
             "rank",
             fault.rank.is_some(),
             fault.target == Target::Worker,
@@ -213,8 +253,13 @@ fn check_conditional_keys(fault: &FaultSpec, fault_path: &KeyPath) -> Vec<Findin
             "target = \"node\"",
         ),
     ];
+    misplaced_keys(&keys, fault_path)
+}
+
+/// Each of `keys` is a name, whether it is set, whether it is allowed, and what it requires.
+fn misplaced_keys(keys: &[(&str, bool, bool, &str)], fault_path: &KeyPath) -> Vec<Finding> {
     let misplaced = keys
-        .into_iter()
+        .iter()
         .filter(|(_, is_set, is_allowed, _)| *is_set && !is_allowed);
     misplaced
         .map(|(key, _, _, requirement)| {
@@ -258,6 +303,12 @@ fn check_coordinator_fault(
         | Action::Drain
         | Action::UrgentJob
         | Action::ReplaceDisk
+        | Action::Hang
+        | Action::WrongGradient
+        | Action::Throttle
+        | Action::GpuFault
+        | Action::SpotNotice
+        | Action::BucketOutage
         | Action::Add => {
             let reason = format!("{} applies to nodes, not to coordinators", fault.action);
             return Some(Finding::value(fault_path.key("target"), reason));

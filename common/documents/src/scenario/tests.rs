@@ -205,3 +205,28 @@ fn disks_are_neither_replaced_all_at_once_nor_when_they_are_shared() {
         assert!(error.to_string().contains(reason), "{error}");
     }
 }
+
+#[test]
+fn faults_of_workers_need_a_worker_and_their_own_keys() {
+    let slow = "action = \"slow\"\ntarget = \"node\"\nfor_s = 3\ndelay_ms = 50";
+    let fault = |action: &str, key: &str| {
+        format!("action = \"{action}\"\ntarget = \"node\"\nfor_s = 3\n{key}")
+    };
+    check(slow, &fault("throttle", "percent = 20"), &[]);
+    check(slow, &fault("spot_notice", "undefended = true"), &[]);
+    check(
+        slow,
+        &fault("throttle", ""),
+        &["15:1 fault[1]: throttle needs a strength"],
+    );
+    check(
+        slow,
+        &fault("hang", ""),
+        &["18:10 fault[1].target: hang only applies to workers"],
+    );
+    check(
+        slow,
+        &fault("spot_notice", "percent = 20"),
+        &["20:1 fault[1].percent: only applies to action = \"throttle\""],
+    );
+}

@@ -10,11 +10,12 @@ use convoy_access::Access;
 use convoy_access::gate::Gate;
 use convoy_client::Endpoints;
 use convoy_common::accounts::{Accounts, Revocations};
-use convoy_common::config::AgentConfig;
+use convoy_common::config::{AgentConfig, SpotCloud};
 use convoy_proto::v1;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
-use crate::chaos::Chaos;
+use super::Event;
+use crate::chaos::{Chaos, SpotNotices};
 use crate::copies::CheckpointServer;
 use crate::errors::error_text;
 use crate::inputs::{Inputs, StoreService};
@@ -122,11 +123,15 @@ impl Listeners {
 pub(super) async fn with_chaos(
     is_allowed: bool,
     context: WorkerContext,
+    cloud: Option<SpotCloud>,
+    events: mpsc::UnboundedSender<Event>,
 ) -> anyhow::Result<(Option<Arc<Chaos>>, Arc<WorkerContext>)> {
     if !is_allowed {
         return Ok((None, Arc::new(context)));
     }
-    let started = Chaos::start(context).await;
+    // The send fails only if the agent has exited.
+    let deliver = Box::new(move |cloud| drop(events.send(Event::SpotNotice(cloud))));
+    let started = Chaos::start(context, SpotNotices { cloud, deliver }).await;
     let (chaos, context) = started.context("cannot start the network relay for chaos tests")?;
     Ok((Some(chaos), context))
 }

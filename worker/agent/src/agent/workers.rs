@@ -14,6 +14,9 @@ impl Agent {
         tracing::info!(worker = %started.worker, pid = started.pid, log = %started.log_path.display(), "started");
         self.shared_status
             .update(|status| status.workers_started += 1);
+        if let Some(chaos) = &self.chaos {
+            chaos.on_worker_started(process.clone());
+        }
         self.processes.insert(started.worker.clone(), process);
         self.pids.insert(started.worker.clone(), started.pid);
         let actions = self.roster.on_started(started);

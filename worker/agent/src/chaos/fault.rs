@@ -6,7 +6,8 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use convoy_common::ids::{JobId, StepIndex, WorkerRef};
-use convoy_common::limits::MAX_FAULT_MS;
+use convoy_common::limits::{MAX_FAULT_MS, MAX_THROTTLE_PERCENT};
+use convoy_common::relay::WorkerFault;
 use convoy_proto::v1;
 use convoy_proto::v1::LinkPeers;
 use convoy_proto::v1::links::Condition as WireCondition;
@@ -19,6 +20,22 @@ pub(super) enum Fault {
     KillWorker(WorkerRef),
     PauseWorker {
         worker: WorkerRef,
+        duration: Duration,
+    },
+    InWorker(InWorker),
+    Throttle {
+        /// `None` selects all workers, including those that start later.
+        worker: Option<WorkerRef>,
+        percent: u32,
+        duration: Duration,
+    },
+    SpotNotice {
+        /// `None` leaves it to the agent's configuration whether it sees the notice.
+        is_seen: Option<bool>,
+        period: Duration,
+    },
+    BucketOutage {
+        allows_retries: bool,
         duration: Duration,
     },
     KillAgent,
@@ -35,6 +52,16 @@ pub(super) enum Fault {
     },
     /// Ends all active faults.
     ClearAll,
+}
+
+/// A fault that a worker causes inside its own process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct InWorker {
+    pub(super) worker: WorkerRef,
+    pub(super) fault: WorkerFault,
+    pub(super) duration: Duration,
+    /// The driver's error that accompanies the fault, if any.
+    pub(super) xid: Option<u32>,
 }
 
 /// Cuts or slows this node's connections to remote workers, to coordinators, or to both.
@@ -90,6 +117,8 @@ pub(crate) enum InvalidFault {
     NoLinks,
     #[error("the delay must be at most {MAX_FAULT_MS} ms (got {delay_ms})")]
     Delay { delay_ms: u64 },
+    #[error("a worker can be throttled by 1 to {MAX_THROTTLE_PERCENT}% (got {percent})")]
+    Percent { percent: u32 },
 }
 
 impl Fault {
@@ -100,6 +129,17 @@ impl Fault {
             WireFault::PauseWorker(v1::PauseWorker { worker, for_ms }) => Self::PauseWorker {
                 worker: parse_worker_ref(worker.as_ref())?,
                 duration: parse_fault_time(for_ms)?,
+            },
+            WireFault::HangWorker(fault) => parse_in_worker(&fault, WorkerFault::Hang)?,
+            WireFault::WrongGradient(fault) => parse_in_worker(&fault, WorkerFault::WrongGradient)?,
+            WireFault::Throttle(throttle) => parse_throttle(&throttle)?,
+            WireFault::SpotNotice(v1::SpotNotice { for_ms, is_seen }) => Self::SpotNotice {
+                is_seen,
+                period: parse_fault_time(for_ms)?,
+            },
+            WireFault::BucketOutage(outage) => Self::BucketOutage {
+                allows_retries: !outage.disables_retries,
+                duration: parse_fault_time(outage.for_ms)?,
             },
             WireFault::KillAgent(v1::KillAgent {}) => Self::KillAgent,
             WireFault::Links(links) => Self::Links(parse_links(&links)?),
@@ -122,6 +162,34 @@ impl Fault {
             WireFault::Mend(v1::Mend {}) => Self::ClearAll,
         })
     }
+}
+
+fn parse_in_worker(
+    wire: &v1::WorkerFault,
+    kind: fn(Duration) -> WorkerFault,
+) -> Result<Fault, InvalidFault> {
+    let duration = parse_fault_time(wire.for_ms)?;
+    Ok(Fault::InWorker(InWorker {
+        worker: parse_worker_ref(wire.worker.as_ref())?,
+        fault: kind(duration),
+        duration,
+        xid: wire.xid,
+    }))
+}
+
+fn parse_throttle(throttle: &v1::Throttle) -> Result<Fault, InvalidFault> {
+    let percent = throttle.percent;
+    if !(1..=MAX_THROTTLE_PERCENT).contains(&percent) {
+        return Err(InvalidFault::Percent { percent });
+    }
+    let worker = throttle.worker.as_ref();
+    Ok(Fault::Throttle {
+        worker: worker
+            .map(|worker| parse_worker_ref(Some(worker)))
+            .transpose()?,
+        percent,
+        duration: parse_fault_time(throttle.for_ms)?,
+    })
 }
 
 fn parse_links(links: &v1::Links) -> Result<LinkFault, InvalidFault> {
@@ -197,6 +265,12 @@ mod tests {
         };
         let slow = links(LinkPeers::All, Some(WireCondition::Slow(slow)));
         assert!(parse_error(WireFault::Links(slow)).contains("delay must be at most"));
+        let standstill = v1::Throttle {
+            worker: None,
+            for_ms: 1,
+            percent: 100,
+        };
+        assert!(parse_error(WireFault::Throttle(standstill)).contains("got 100"));
     }
 
     #[test]

@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::links::{Gate, Links, Peer};
+use super::worker_faults::Subscribers;
 use crate::sync::locked;
 use crate::worker_process::DataPlane;
 
@@ -43,6 +44,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// The relay of this node.
 #[derive(Debug)]
 pub(super) struct Relay {
+    pub(super) subscribers: Subscribers,
     links: watch::Sender<Links>,
     /// Maps each external port to the address on which its local worker listens.
     forwarded_ports: Mutex<BTreeMap<u16, SocketAddr>>,
@@ -60,6 +62,7 @@ impl Relay {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let address = listener.local_addr()?;
         let relay = Arc::new(Self {
+            subscribers: Subscribers::default(),
             links: watch::Sender::default(),
             forwarded_ports: Mutex::default(),
             listen_ip: data_plane.listen,
@@ -87,6 +90,7 @@ impl Relay {
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
             Ok(Err(error)) => Err(error),
             Ok(Ok(RelayRequest::Listen(worker))) => self.forward_port(stream, worker).await,
+            Ok(Ok(RelayRequest::Faults(worker))) => self.subscribers.serve(worker, stream).await,
             Ok(Ok(RelayRequest::Worker(address))) => match self.local_worker(address) {
                 Some(local) => self.proxy(stream, local, Peer::LocalWorker).await,
                 None => self.proxy(stream, address, Peer::Worker).await,

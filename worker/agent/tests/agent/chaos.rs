@@ -189,3 +189,21 @@ async fn disk_of_a_jobs_checkpoints_is_filled_and_free_again() {
         "{reason}"
     );
 }
+
+#[tokio::test]
+async fn throttled_node_suspends_a_later_worker_until_the_fault_is_cleared() {
+    let mut coordinator = Coordinator::start().await;
+    let (_agent, mut session) = start(&mut coordinator).await;
+    let throttle = v1::Throttle {
+        worker: None,
+        for_ms: LONG_MS,
+        percent: 50,
+    };
+    inject(&mut session, Fault::Throttle(throttle)).await;
+    session.set_workers(vec![assignment(0, 1, WAIT)]).await;
+    let pid = session.started().await.pid;
+    eventually("a suspension", || is_suspended(pid)).await;
+    eventually("its end", || !is_suspended(pid)).await;
+    inject(&mut session, Fault::Mend(v1::Mend {})).await;
+    assert!(!is_suspended(pid));
+}

@@ -37,6 +37,7 @@ from convoy_worker.distributed.plan import Reduction
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import calling_line
+from convoy_worker.tensors.distortion import distort
 from convoy_worker.tensors.gpu import digest_on
 from convoy_worker.tensors.gradients import ABSENT, GradientHook
 
@@ -319,11 +320,10 @@ def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
             # unused values, so remove their marks.
             for optimizer in rank.updated:
                 unmark_cleared(optimizer)
-            stack.enter_context(
-                rank.observer.around_backward(
-                    [loss for loss in tree_leaves(tensors) if isinstance(loss, Tensor)]
-                )
-            )
+            losses = [loss for loss in tree_leaves(tensors) if isinstance(loss, Tensor)]
+            for loss in losses:
+                distort(loss)
+            stack.enter_context(rank.observer.around_backward(losses))
             # `training.precision` covers the whole step, but a backward pass must not be autocast.
             stack.enter_context(torch.autocast(Rank.world.device.type, enabled=False))
         rank.backward_depth += 1

@@ -34,6 +34,7 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.script.contract import follows_trainer
 from convoy_worker.script.terms import STEP_FORM_CURE
 from convoy_worker.state.optimization import Optimization
+from convoy_worker.tensors.distortion import distort
 from convoy_worker.tensors.packing import Tensors
 from convoy_worker.training.logged_values import ShardValues, read_with_values
 from convoy_worker.training.loss_form import average_loss, build_model, split_result, uncompiled
@@ -161,6 +162,7 @@ class LossReplica(Replica):
         loss, values = split_result(returned)
         self.latest_values = ShardValues(values, self.warning_log.warn)
         mean, self.latest_results = average_loss(loss, samples)
+        distort(mean)
         return mean
 
     def backward(

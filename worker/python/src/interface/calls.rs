@@ -100,6 +100,9 @@ functions! {
     mod "tensors.compilation" {
         fn has_compiled() -> bool;
     }
+    mod "tensors.distortion" {
+        fn distort_gradients(factor: f64);
+    }
     mod "tensors.packing" {
         fn describe(tensors: &Tensors) -> Vec<(String, String, Vec<usize>)>;
         fn from_bytes(data: Py<PyByteArray>, dtype: &str, shape: &[usize]) -> Object;

@@ -229,6 +229,7 @@ impl Training {
         group: &JoinedGroup,
         sender: &EventSender,
     ) -> Result<(), EngineError> {
+        crate::injected_faults::apply(&mut *self.loaded.engine)?;
         // This member's term of a sum that is zero unless two members disagree on a data shard; see
         // `consistency`.
         let comparison = with_full_timeout(|| self.compare_shard())?;

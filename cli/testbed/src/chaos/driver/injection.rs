@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use convoy_client::ClientError;
+use convoy_client::{ClientError, EventReader, EventsFrom};
 use convoy_common::ids::JobId;
 use convoy_documents::scenario::Action;
 use convoy_proto::v1;
@@ -13,6 +13,7 @@ use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::ChaosDriver;
+use crate::chaos::defences::expectations;
 use crate::chaos::disk_replacement::DiskReplacement;
 use crate::chaos::dispatch::{DispatchResult, send_command};
 use crate::chaos::local_cluster::{LocalCluster, while_supervising};
@@ -40,10 +41,26 @@ impl ChaosDriver {
         scheduled_fault: &ScheduledFault,
         job: Option<&JobId>,
     ) -> anyhow::Result<Result<InjectionResult, String>> {
-        let targets = match self.select_targets(scheduled_fault, job).await? {
-            Ok(targets) => targets,
+        let (targets, snapshot) = match self.select_targets(scheduled_fault, job).await? {
+            Ok(selection) => selection,
             Err(reason) => return Ok(Err(reason)),
         };
+        let expected = expectations(scheduled_fault.fault.action, &targets, &snapshot);
+        let result = self.inject_into(targets, scheduled_fault, job).await?;
+        let is_injected = result.as_ref().is_ok_and(|result| result.error.is_none());
+        // Random faults overlap, so that one may end another before any defence acts.
+        if is_injected && !scheduled_fault.is_random {
+            self.expectations.extend(expected);
+        }
+        Ok(result)
+    }
+
+    async fn inject_into(
+        &mut self,
+        targets: Vec<FaultTarget>,
+        scheduled_fault: &ScheduledFault,
+        job: Option<&JobId>,
+    ) -> anyhow::Result<Result<InjectionResult, String>> {
         let at = UnixMicros::now();
         // First do the parts that this process performs itself, then send the other commands.
         // `descriptions` has an entry for each effect that is known to have happened.
@@ -109,7 +126,7 @@ impl ChaosDriver {
         &mut self,
         scheduled_fault: &ScheduledFault,
         job: Option<&JobId>,
-    ) -> anyhow::Result<Result<Vec<FaultTarget>, String>> {
+    ) -> anyhow::Result<Result<(Vec<FaultTarget>, ClusterSnapshot), String>> {
         if scheduled_fault.fault.action == Action::ReplaceDisk
             && let Some(replacement) = &self.replacement
         {
@@ -117,7 +134,8 @@ impl ChaosDriver {
         }
         let snapshot = self.fetch_snapshot(job).await?;
         Ok(snapshot.and_then(|snapshot| {
-            resolve_targets(&scheduled_fault.fault, scheduled_fault.draw, &snapshot)
+            let targets = resolve_targets(&scheduled_fault.fault, scheduled_fault.draw, &snapshot)?;
+            Ok((targets, snapshot))
         }))
     }
 
@@ -133,6 +151,8 @@ impl ChaosDriver {
             .map(LocalCluster::partitionable)
             .unwrap_or_default();
         let requests = async {
+            let mut events = EventReader::new(self.jobs.clone(), None, EventsFrom::Newest(1));
+            let newest_event = events.read().await?.events.pop();
             Ok::<_, ClientError>(ClusterSnapshot {
                 job: match job {
                     Some(job) => self.jobs.describe(job).await?,
@@ -144,6 +164,7 @@ impl ChaosDriver {
                 is_local,
                 partitionable,
                 has_urgent_job: self.urgent.is_open(),
+                newest_event: newest_event.map_or(0, |event| event.number),
             })
         };
         let snapshot =

@@ -48,6 +48,7 @@ fn test_snapshot() -> ClusterSnapshot {
         has_urgent_job: false,
         is_local: true,
         partitionable: Vec::new(),
+        newest_event: 0,
     }
 }
 
@@ -260,4 +261,35 @@ fn transfer_nodes_come_from_the_staging_status() {
         Ok(("b".to_owned(), "a".to_owned()))
     );
     assert!(transfer_nodes(&job(None)).is_err());
+}
+
+#[test]
+fn outage_of_a_bucket_hits_all_nodes_and_throttling_a_worker_or_a_node() {
+    let outage = "action = \"bucket_outage\"\nfor_s = 1";
+    let targets = resolve_targets(&fault(outage), 0, &test_snapshot()).unwrap();
+    assert_eq!(targets.len(), 3);
+    let throttle = "action = \"throttle\"\nfor_s = 1\npercent = 20";
+    assert_targets(throttle, &["worker 0", "worker 1"]);
+    assert_targets(
+        &format!("{throttle}\ntarget = \"node\""),
+        &["n0", "n1", "n2"],
+    );
+}
+
+#[test]
+fn agent_of_an_existing_cluster_sees_a_spot_notice_only_if_it_is_configured_to() {
+    let is_seen = |is_local| {
+        let snapshot = ClusterSnapshot {
+            is_local,
+            ..test_snapshot()
+        };
+        let notice = fault("action = \"spot_notice\"\nfor_s = 1");
+        let target = resolve_targets(&notice, 0, &snapshot).unwrap().remove(0);
+        assert!(target.killed_subject().is_some());
+        let FaultCommand::Node(_, NodeFault::SpotNotice(notice)) = target.command else {
+            panic!("{target:?}");
+        };
+        notice.is_seen
+    };
+    assert_eq!([is_seen(true), is_seen(false)], [Some(true), None]);
 }
