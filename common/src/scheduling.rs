@@ -12,6 +12,9 @@ use crate::spec::PackagesSpec;
 /// The label that names a node's GPU model. Agents set it unless their configuration does.
 pub const GPU_LABEL: &str = "gpu";
 
+/// The label that an admin sets if the nodes have several kinds of CPU.
+pub const CPU_LABEL: &str = "cpu";
+
 /// The name and value of the label that an agent sets if it runs the jobs of members (non-admin
 /// users) in a sandbox. A member's job requires this label if it has a script, or a model with
 /// operators outside the allowlist.

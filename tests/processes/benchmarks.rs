@@ -1,6 +1,8 @@
 //! Runs `convoy bench` with real processes and tiny settings. Checks its reports and clean-up, not
 //! its speed.
 
+mod weak_nodes;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;

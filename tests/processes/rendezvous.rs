@@ -320,6 +320,24 @@ fn long_allreduce_across_five_hosts_also_times_pairs_that_are_not_peers() {
 
 #[test]
 #[ignore = "only changes of `convoy bench` need it"]
+fn long_comparison_of_three_hosts_measures_the_compute_and_a_link_of_each() {
+    let Some(hosts) = Hosts::new(3, 1) else {
+        return;
+    };
+    let line = "bench nodes --nnodes 3 --rounds 1 --margin 99 --link-margin 99 --json out.json";
+    let runs = [1, 2, 3].map(|number| hosts.start(number, 1, line));
+    let [text, ..] = runs.map(|run| expect_exit(run, 0));
+    let report = hosts.json(1, "out.json");
+    let nodes = report["nodes"].as_array().unwrap();
+    assert_eq!(nodes.len(), 3, "{text}");
+    for node in nodes {
+        assert!(node["gflops"].as_f64() > Some(0.0), "{text}");
+        assert!(node["link_gb_s"].as_f64() > Some(0.0), "{text}");
+    }
+}
+
+#[test]
+#[ignore = "only changes of `convoy bench` need it"]
 fn long_scaling_is_measured_for_each_number_of_workers_and_leaves_no_checkpoints() {
     let Some(hosts) = Hosts::new(2, 1) else {
         return;

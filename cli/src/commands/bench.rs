@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_cli::Interrupts;
+use convoy_cli::failure::UsageError;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_launch::allocation::{
     self, AllocationNode, JoinProposal, LaunchConfig, LaunchFlags, NodePaths, RendezvousOutcome,
@@ -35,6 +36,13 @@ pub(crate) fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
     };
     // A cluster selected by `--cluster` or `--coordinator` takes precedence over an allocation.
     let launch = LaunchConfig::detect(&flags)?.filter(|_| !cluster.coordinators.is_named());
+    if launch.is_some() && matches!(command, BenchCommand::Nodes(nodes) if nodes.drain) {
+        let reason = "--drain needs a lasting cluster, but this allocation ends with the benchmark";
+        let error = UsageError::new(reason.to_owned());
+        return Err(error
+            .hint("omit --drain, or name a cluster with --cluster")
+            .into());
+    }
     block_on(async {
         let mut interrupts = Interrupts::listen()?;
         match launch {

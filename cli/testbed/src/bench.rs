@@ -13,6 +13,7 @@ mod machine;
 pub mod python;
 pub mod report;
 mod scaling;
+mod weak_nodes;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -35,6 +36,7 @@ pub fn bench(
     match command {
         BenchCommand::Allreduce(arguments) => run_until_interrupted(allreduce::run(arguments)),
         BenchCommand::Scaling(_) => bail!("this benchmark needs a cluster"),
+        BenchCommand::Nodes(arguments) => run_until_interrupted(weak_nodes::self_test(arguments)),
         BenchCommand::Developer(benchmark) => run_for_developers(benchmark),
         BenchCommand::Member(arguments) => Err(child_process::exec_child(&arguments.command)),
     }
@@ -60,6 +62,8 @@ pub async fn bench_on_cluster(
     let measure = async {
         if let BenchCommand::Scaling(arguments) = command {
             scaling::run(arguments, &mut runner).await?;
+        } else if let BenchCommand::Nodes(arguments) = command {
+            weak_nodes::run(arguments, &mut runner).await?;
         } else if let BenchCommand::Allreduce(arguments) = command {
             anyhow::ensure!(
                 arguments.delay_ms.is_none(),
@@ -94,6 +98,9 @@ impl BenchCommand {
     pub fn cluster(&self) -> Option<&ClusterArguments> {
         if let Self::Scaling(arguments) = self {
             return Some(&arguments.cluster);
+        }
+        if let Self::Nodes(arguments) = self {
+            return arguments.self_test.is_none().then_some(&arguments.cluster);
         }
         let Self::Allreduce(arguments) = self else {
             return None;

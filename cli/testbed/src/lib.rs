@@ -1,5 +1,5 @@
 //! Temporary clusters on this machine, and the commands for operators that run on them:
-//! `convoy chaos`, `convoy bench allreduce` and `convoy bench scaling`. The public modules also
+//! `convoy chaos`, and the benchmarks `allreduce`, `nodes` and `scaling`. The public modules also
 //! serve `convoy-bench` and the test harness.
 //!
 //! **Invariant:** no started process outlives this one, however it exits.

@@ -1,8 +1,9 @@
 //! Loads all user-written TOML documents: job specs, configurations and scenarios.
 //!
 //! [`convoy_common::document`] validates the content. This crate adds file access and the current
-//! user's home folder. It also defines the format of scenarios, which no worker needs.
+//! user's home folder. It also defines scenarios and baselines, which no worker needs.
 
+pub mod baseline;
 pub mod scenario;
 
 use std::env::home_dir;

@@ -152,6 +152,8 @@ codes! {
     OLD_VERSION = "old-version";
     /// Some of a job's files could not be fetched.
     INCOMPLETE_FILES = "incomplete-files";
+    /// A node computes or communicates more slowly than its peers or a baseline.
+    WEAK_NODE = "weak-node";
 
     // Why a job waits
 

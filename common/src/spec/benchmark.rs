@@ -1,5 +1,5 @@
-//! Settings of the job that `convoy bench allreduce --nodes` submits, and the results that rank 0
-//! writes to its log.
+//! Settings of the job that `convoy bench allreduce --nodes` and `convoy bench nodes` submit, and
+//! the results that rank 0 writes to its log.
 
 use garde::Validate;
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,10 @@ pub struct AllreduceBenchmark {
     /// Measurements of each size.
     #[garde(range(min = 1, max = 1_000))]
     pub rounds: u32,
+    /// Whether each worker also times matrix products, once in each round.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[garde(skip)]
+    pub measures_compute: bool,
 }
 
 /// One line of JSON in the log of rank 0.
@@ -41,6 +45,8 @@ pub enum AllreduceReport {
         /// The mean time of one all-reduce.
         seconds: f64,
     },
+    /// The speed of one worker's matrix products in one round.
+    Compute { rank: u32, gflops: f64 },
     /// The last report.
     Done {
         /// Whether NCCL added the values on GPUs, instead of the TCP ring on CPUs.

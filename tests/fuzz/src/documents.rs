@@ -1,10 +1,11 @@
-//! Fuzz targets for job specs, configuration files and chaos scenarios.
+//! Fuzz targets for job specs, configuration files, chaos scenarios and baselines.
 
 use std::fmt::Debug;
 
 use convoy_common::config::{AgentConfig, ClientConfig, CoordinatorConfig};
 use convoy_common::document::{self, Document};
 use convoy_common::spec::{JobSpec, SpecErrors};
+use convoy_documents::baseline::Baseline;
 use convoy_documents::scenario::Scenario;
 use convoy_wire::parse_fault_time;
 use serde::Serialize;
@@ -43,6 +44,12 @@ pub(crate) fn fuzz_scenario(bytes: &[u8]) {
     };
     for fault in scenario.faults().filter(|fault| fault.for_s.is_some()) {
         parse_fault_time(fault.duration_ms()).expect("agents accept how long a fault lasts");
+    }
+}
+
+pub(crate) fn fuzz_baseline(bytes: &[u8]) {
+    if let Some(baseline) = check_toml_round_trip::<Baseline>(bytes) {
+        assert!(baseline.gflops.is_finite() && baseline.gflops > 0.0);
     }
 }
 
@@ -121,5 +128,13 @@ pub(crate) fn scenario_seeds() -> Vec<Vec<u8>> {
         include_bytes!("../../scenarios/disk-full.toml").to_vec(),
         include_bytes!("../../scenarios/leader-lost.toml").to_vec(),
         include_bytes!("../../scenarios/slow-link.toml").to_vec(),
+        include_bytes!("../../scenarios/worker-throttled.toml").to_vec(),
+    ]
+}
+
+pub(crate) fn baseline_seeds() -> Vec<Vec<u8>> {
+    vec![
+        b"hardware = 'NVIDIA L4'\ngflops = 12000.5\nlink_gb_s = 2.5\n".to_vec(),
+        b"hardware = 'CPU'\ngflops = nan\n".to_vec(),
     ]
 }

@@ -163,6 +163,12 @@ pub const TARGETS: [Target; 53] = [
         documents::scenario_seeds,
     ),
     new_target(
+        "baseline",
+        "a user's file; what is read is the same when it is written and read again, and its speed is positive",
+        documents::fuzz_baseline,
+        documents::baseline_seeds,
+    ),
+    new_target(
         "stores",
         "an address, or an answer of a bucket or web server; no name leads out of its folder, and no query is shown",
         stores::fuzz_response,
@@ -212,7 +218,7 @@ pub const TARGETS: [Target; 53] = [
     ),
     new_target(
         "relay-opening",
-        "the first line to an agent's relay; what is read is written as one line, short enough for it, that reads as the same",
+        "the first line to an agent's relay, or a fault from it; what is read is written as one line, short enough for it, that reads as the same",
         identifiers::fuzz_opening,
         identifiers::opening_seeds,
     ),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
+use std::time::Duration;
 
 use convoy_common::ids::{Position, ShardIndex, StepIndex};
 use convoy_common::sample_plan::SamplePlan;
@@ -24,7 +25,12 @@ pub struct JobDescription {
     pub model_metadata: BTreeMap<String, String>,
     /// Present if the engine can run the spec's `benchmark`.
     pub allreduce_timer: Option<NewAllreduceTimer>,
+    /// Present together with `allreduce_timer`.
+    pub compute_timer: Option<ComputeTimer>,
 }
+
+/// Multiplies matrices on a worker's device for about this long, and returns the GFLOP/s.
+pub type ComputeTimer = Box<dyn Fn(Duration) -> Result<f64, EngineError>>;
 
 /// How a job's samples are divided into steps, shards and evaluation batches.
 #[derive(Clone, Copy, Debug)]

@@ -9,6 +9,7 @@ mod evaluation;
 mod load;
 mod regions;
 mod timed_allreduce;
+mod timed_products;
 mod trainer_spec;
 
 pub use canary::numerics_class_on;

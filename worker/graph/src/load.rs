@@ -18,6 +18,7 @@ use convoy_training::Trainer;
 
 use crate::AllreduceBench;
 use crate::engine::{GraphEngine, engine_error};
+use crate::timed_products::measure_gflops;
 use crate::trainer_spec::{BatchGeometry, trainer_spec};
 
 /// Caps a classifier's evaluation batch, because larger batches outgrow the CPU's caches and are no
@@ -48,6 +49,9 @@ impl EngineLoader for GraphLoader {
             model_metadata: engine.model_metadata(),
             allreduce_timer: Some(Box::new(move |group, elements| {
                 Box::new(AllreduceBench::new(group, device_type, elements))
+            })),
+            compute_timer: Some(Box::new(move |duration| {
+                measure_gflops(device_type, duration)
             })),
         };
         Ok((Box::new(engine), description))

@@ -72,6 +72,7 @@ impl EngineLoader for ScriptLoader {
                 .map(|name| (SCRIPT_KEY.to_owned(), name.display().to_string()))
                 .collect(),
             allreduce_timer: None,
+            compute_timer: None,
         };
         Ok((Box::new(engine), description))
     }

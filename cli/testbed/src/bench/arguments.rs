@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use convoy_cli::arguments::{ClusterFlags, RendezvousFlags, label};
-use convoy_common::limits::MAX_DATA_SHARDS;
+use convoy_common::limits::{MAX_DATA_SHARDS, MAX_THROTTLE_PERCENT};
 
 use self::developer::DeveloperBenchmark;
 use self::sizes::{Sizes, parse_sizes};
@@ -27,6 +27,8 @@ pub enum BenchCommand {
     /// Images per second of a job spec for several numbers of workers, on a cluster or an
     /// allocation.
     Scaling(ScalingArguments),
+    /// Find weak nodes: compare each node's compute and links with its peers and a baseline.
+    Nodes(NodesArguments),
     #[command(flatten)]
     Developer(DeveloperBenchmark),
     /// Executes another program so that it exits together with the benchmark.
@@ -109,6 +111,40 @@ pub struct ScalingArguments {
     /// Draw the result as SVG into this file.
     #[arg(long, value_name = "FILE")]
     pub(super) plot: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) file: FileArguments,
+    #[command(flatten)]
+    pub(super) cluster: ClusterArguments,
+}
+
+#[derive(Debug, Args)]
+pub struct NodesArguments {
+    /// A node is weak if it computes more than this many percent slower than its peers or the
+    /// baseline.
+    #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(..100))]
+    pub(super) margin: u32,
+    /// The same for its links, whose speed varies more.
+    #[arg(long, value_name = "PERCENT", default_value_t = 30, value_parser = clap::value_parser!(u32).range(..100))]
+    pub(super) link_margin: u32,
+    /// Also compare with this file, which --save-baseline has written.
+    #[arg(long, value_name = "FILE")]
+    pub(super) baseline: Option<PathBuf>,
+    /// Write the speed of the median node to this file.
+    #[arg(long, value_name = "FILE", conflicts_with = "baseline")]
+    pub(super) save_baseline: Option<PathBuf>,
+    /// Drain the weak nodes, unless they are half of the measured ones or more.
+    #[arg(long)]
+    pub drain: bool,
+    /// Drain if at most this many nodes are weak. One healthy node must remain in any case.
+    #[arg(long, value_name = "NODES", requires = "drain")]
+    pub(super) max_drained: Option<usize>,
+    /// Measurements of each worker's compute; the median one counts.
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub(super) rounds: u32,
+    /// Instead of using a cluster, start four nodes on this machine and throttle one by this many
+    /// percent. Succeeds if only that one is found.
+    #[arg(long, value_name = "PERCENT", conflicts_with_all = ["gpus", "require"], value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_THROTTLE_PERCENT)))]
+    pub(super) self_test: Option<u32>,
     #[command(flatten)]
     pub(super) file: FileArguments,
     #[command(flatten)]

@@ -58,15 +58,22 @@ impl JobRunner {
 
     /// The slots of each node that the job could use, the largest first.
     pub(super) async fn slots(&self) -> anyhow::Result<Vec<u32>> {
+        let mut slots = Vec::from_iter(self.nodes().await?.iter().map(|node| node.slots));
+        slots.sort_unstable_by(|a, b| b.cmp(a));
+        Ok(slots)
+    }
+
+    /// The nodes that the job could use.
+    pub(super) async fn nodes(&self) -> anyhow::Result<Vec<v1::NodeView>> {
         let usable = |node: &v1::NodeView| {
             let labels = node.labels.clone().into_iter().collect();
             node.lost.is_none() && node.drains.is_none() && self.request.matches(&labels)
         };
         let nodes = self.jobs.list_nodes().await?.into_iter().filter(usable);
-        let mut slots = Vec::from_iter(nodes.map(|node| node.slots));
+        let nodes = Vec::from_iter(nodes);
         let labels = self.request.required_labels.iter();
         let labels = Vec::from_iter(labels.map(|(key, value)| format!("{key}={value}")));
-        if slots.is_empty() && !labels.is_empty() {
+        if nodes.is_empty() && !labels.is_empty() {
             bail!(
                 Diagnostic::error(
                     Code::NO_MATCHING_NODE,
@@ -75,8 +82,7 @@ impl JobRunner {
                 .hint("`convoy nodes` lists each node's labels")
             );
         }
-        slots.sort_unstable_by(|a, b| b.cmp(a));
-        Ok(slots)
+        Ok(nodes)
     }
 
     /// Uploads the inputs that the nodes lack. The spec's relative paths are resolved against

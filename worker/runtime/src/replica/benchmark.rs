@@ -1,18 +1,18 @@
 //! The workers' side of `convoy bench allreduce --nodes`: times all-reduces over the job's group,
 //! then between pairs of hosts. A ring runs at the speed of its slowest link, so only the pairs can
-//! identify that link.
+//! identify that link. For `convoy bench nodes`, each worker first times its own device.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use convoy_collective::{AbortHandle, Collective, CollectiveError};
 use convoy_common::ids::{Attempt, Rank};
 use convoy_common::spec::{AllreduceBenchmark, AllreduceReport};
-use convoy_engine::{AllreduceTimer, NewAllreduceTimer};
+use convoy_engine::{AllreduceTimer, ComputeTimer, NewAllreduceTimer};
 use convoy_membership::{Member, MemberList};
 
 use super::exchange::{GroupExchange, Topic};
-use super::group::JoinedGroup;
+use super::group::{JoinError, JoinedGroup};
 use super::next_group::GroupBuilder;
 
 /// The duration of one measurement, unless a single all-reduce takes longer.
@@ -64,6 +64,42 @@ impl Benchmark<'_> {
         Ok(())
     }
 
+    /// Times each member's matrix products. The members of one host take turns, so that they don't
+    /// compete for its cores; hosts are measured concurrently.
+    pub(super) fn measure_compute(
+        &self,
+        timer: &ComputeTimer,
+        rounds: u32,
+    ) -> Result<(), JoinError> {
+        let mut exchange = GroupExchange::new(Topic::ComputeBenchmark, &*self.joined.ring);
+        let members = self.all_members(&mut exchange)?;
+        let mut ranks_by_host: BTreeMap<_, Vec<Rank>> = BTreeMap::new();
+        for member in &members {
+            ranks_by_host
+                .entry(host(member))
+                .or_default()
+                .push(member.rank);
+        }
+        let turns = ranks_by_host.values().map(Vec::len).max().unwrap_or(0);
+        for _ in 0..rounds {
+            for turn in 0..turns {
+                let active = ranks_by_host.values().filter_map(|ranks| ranks.get(turn));
+                let active = Vec::from_iter(active.copied());
+                let mut own_mflops = 0;
+                if active.contains(&exchange.rank()) {
+                    own_mflops = (timer(TARGET_TIME)? * 1e3) as i64;
+                }
+                // This also keeps the next turn from starting early.
+                let mflops = exchange.all_gather(own_mflops)?;
+                for Rank(rank) in active {
+                    let gflops = mflops[rank as usize] as f64 / 1e3;
+                    self.report(&AllreduceReport::Compute { rank, gflops });
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Times all-reduces of `bytes` between pairs of hosts, and reports each pair's time.
     fn measure_links(
         &self,
@@ -73,11 +109,9 @@ impl Benchmark<'_> {
         // The first member on each host represents it. Disjoint pairs are measured concurrently.
         let mut hosts = BTreeSet::new();
         let members = self.all_members(exchange)?;
-        let one_per_host = Vec::from_iter(members.iter().filter(|member| {
-            // `insert` is true only for the first member with this host (the address without its
-            // port).
-            hosts.insert(member.data_address.rsplit_once(':').map(|(host, _)| host))
-        }));
+        // `insert` is true only for the first member with this host.
+        let one_per_host = members.iter().filter(|member| hosts.insert(host(member)));
+        let one_per_host = Vec::from_iter(one_per_host);
         for (round, pairs) in (0..).zip(round_robin(one_per_host.len()).take(MAX_PARTNERS)) {
             let pairs = Vec::from_iter(
                 pairs
@@ -176,6 +210,11 @@ impl Benchmark<'_> {
             tracing::error!(%error, "cannot write a benchmark result");
         }
     }
+}
+
+/// The member's address without its port.
+fn host(member: &Member) -> Option<&str> {
+    member.data_address.rsplit_once(':').map(|(host, _)| host)
 }
 
 /// The number of iterations that take about [`TARGET_TIME`]. All members get the same result.

@@ -42,6 +42,7 @@ pub(super) enum Topic {
     Checkpoint,
     Benchmark,
     Roles,
+    ComputeBenchmark,
 }
 
 /// A series of exchanges, which all members must make in the same order.

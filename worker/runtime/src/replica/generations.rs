@@ -157,7 +157,14 @@ impl Training {
             new_timer,
             over_nccl: loaded.numerics.on_gpu,
         };
-        Ok(self.liveness.untimed(|| benchmark.run(config))?)
+        self.liveness.untimed(|| {
+            if let Some(timer) = &loaded.job.compute_timer
+                && config.measures_compute
+            {
+                benchmark.measure_compute(timer, config.rounds)?;
+            }
+            Ok(benchmark.run(config)?)
+        })
     }
 
     /// Each generation reports the latest earlier evaluation again, in case the report was lost.

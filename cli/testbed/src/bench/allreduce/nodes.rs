@@ -2,7 +2,7 @@
 //! workers time all-reduces and then train for one step. Rank 0 writes the results to its log, from
 //! which this module reads them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::super::arguments::AllreduceArguments;
 use super::super::arguments::sizes::size_text;
-use super::super::cluster::{JobRunner, RunningJob, job_nodes};
+use super::super::cluster::{JobRunner, RunningJob};
 use super::super::report::BenchReport;
 use super::links::{self, Link};
 use super::{Measurement, Row, table};
@@ -38,21 +38,17 @@ pub(in crate::bench) async fn run(
     let rounds = arguments.common.rounds.get();
     let report = BenchReport::for_cluster(rounds, &arguments.common.file)?;
     let workers = worker_count(runner, arguments.nodes).await?;
-    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
     let benchmark = AllreduceBenchmark {
         sizes_bytes: arguments.sizes.0.clone(),
         rounds,
+        measures_compute: false,
     };
-    let mut spec = spec(folder.path(), workers, benchmark)?;
-    runner
-        .upload_inputs(&mut spec, folder.path(), &|_| {})
-        .await?;
-    let mut job = runner.start(&spec, workers).await?;
-    let node_by_rank = job.view.workers.iter();
-    let node_by_rank =
-        BTreeMap::from_iter(node_by_rank.map(|worker| (worker.rank, worker.node_id.clone())));
+    let JobResults {
+        node_by_rank,
+        results,
+    } = run_job(runner, workers, benchmark).await?;
     let (mut rows, mut links, mut transport) = (Vec::new(), Vec::new(), "TCP");
-    for result in read_results(runner, &mut job).await? {
+    for result in results {
         match result {
             AllreduceReport::Size {
                 bytes,
@@ -71,12 +67,14 @@ pub(in crate::bench) async fn run(
                 nodes: ranks.map(|rank| node_by_rank.get(&rank).cloned().unwrap_or_default()),
                 busbw_gb_s: bytes as f64 / seconds / 1e9,
             }),
+            AllreduceReport::Compute { .. } => {}
             AllreduceReport::Done { over_nccl } => {
                 transport = if over_nccl { "NCCL" } else { "TCP" }
             }
         }
     }
-    let (used_nodes, summary) = (job_nodes(&job.view), links::Summary::new(&links));
+    let used_nodes = BTreeSet::from_iter(node_by_rank.values());
+    let summary = links::Summary::new(&links);
     print_line(format_args!(
         "\nall-reduce in place between {} on {}, over {transport}; bandwidths in GB/s\n{}\n{summary}",
         count(workers.into(), "worker"),
@@ -92,6 +90,32 @@ pub(in crate::bench) async fn run(
         "slow_nodes": summary.slow_nodes(),
     }))?;
     super::check_sums(&rows)
+}
+
+/// What the workers of a benchmark job have measured.
+pub(in crate::bench) struct JobResults {
+    pub(in crate::bench) node_by_rank: BTreeMap<u32, String>,
+    pub(in crate::bench) results: Vec<AllreduceReport>,
+}
+
+/// Submits a job that runs `benchmark`, and waits for its results.
+pub(in crate::bench) async fn run_job(
+    runner: &mut JobRunner,
+    workers: u32,
+    benchmark: AllreduceBenchmark,
+) -> anyhow::Result<JobResults> {
+    let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
+    let mut spec = spec(folder.path(), workers, benchmark)?;
+    runner
+        .upload_inputs(&mut spec, folder.path(), &|_| {})
+        .await?;
+    let mut job = runner.start(&spec, workers).await?;
+    let workers = job.view.workers.iter();
+    let node_by_rank = workers.map(|worker| (worker.rank, worker.node_id.clone()));
+    Ok(JobResults {
+        node_by_rank: node_by_rank.collect(),
+        results: read_results(runner, &mut job).await?,
+    })
 }
 
 /// One worker per slot of the `nodes` largest nodes, or of all nodes if `None`.

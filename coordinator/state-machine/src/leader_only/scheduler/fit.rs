@@ -4,16 +4,13 @@ use std::collections::BTreeMap;
 
 use convoy_common::ids::{NodeId, SlotIndex};
 use convoy_common::limits::{MAX_ASSIGNMENT_BYTES, MAX_MESSAGE_BYTES, MAX_SLOTS};
-use convoy_common::scheduling::GPU_LABEL;
+use convoy_common::scheduling::{CPU_LABEL, GPU_LABEL};
 
 use super::reserved::NodeSlot;
 use crate::cluster::Cluster;
 use crate::job::{Job, JobPhase};
 use crate::moved_commands::{home_nodes, will_nodes_return};
 use crate::node::{Node, WithheldSlots};
-
-/// The node label that an admin sets if the nodes have several kinds of CPU.
-const CPU_LABEL: &str = "cpu";
 
 /// A node's GPU or CPU label. It is only a first filter: workers still check that they compute
 /// identical results.
