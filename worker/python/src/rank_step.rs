@@ -66,12 +66,13 @@ impl ScriptEngine {
         let own_validation = step.validation_seconds.map(Duration::from_secs_f64);
         let validation = own_validation.unwrap_or(exchange.waited()) + stopwatch.times().reduction;
         self.latest.validation_time = (outcome.counts.validations > 0).then_some(validation);
+        let fetching = Duration::from_secs_f64(step.data_seconds);
         self.conclude(request, &batches, step, &outcome)?;
         stopwatch.lap(|times| &mut times.update);
-        // The script waits for its all-reduces inside the forward lap; count that time as
-        // reduction.
+        // The script waits for its batches and its all-reduces inside the forward lap.
         let mut times = stopwatch.times();
-        times.forward = times.forward.saturating_sub(exchange.waited());
+        times.forward = times.forward.saturating_sub(fetching + exchange.waited());
+        times.data += fetching;
         times.reduction += exchange.waited();
         self.latest.times = times;
         // `false`: Convoy does not treat a script as a classifier, so no accuracy is reported.

@@ -128,6 +128,7 @@ impl ScriptEngine {
     ) -> Result<(Counts, Vec<NamedValues>), EngineError> {
         let request = step.request;
         for index in 0..request.shards {
+            step.stopwatch.lap(|times| &mut times.forward);
             // The first run takes the batches from the queue. A repeated run already has them.
             if index == step.batches.len() {
                 step.batches.push(self.batches.next()?);

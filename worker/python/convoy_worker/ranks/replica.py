@@ -15,6 +15,7 @@ invalidates its ranks (`mark_changed`) before it changes them, and does not chan
 import contextlib
 import functools
 import math
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -200,7 +201,9 @@ class RankReplica(TrainerLoopReplica):
         then call `commit`, `skip` or `roll_back`.
         """
         self.failed_shard = None
+        started = time.perf_counter()
         works = [self.fetch_work(index, source, samples) for index, source, samples in shards]
+        data_seconds = time.perf_counter() - started
         peers: Peers
         if self.has_peers:
             peers = GroupPeers(exchange, self.data_shards, self.device)
@@ -232,7 +235,9 @@ class RankReplica(TrainerLoopReplica):
         self.stepped = [] if is_shadow and not self.is_bitwise else [work.local for work in works]
         trained = readout.finish(first.rank.learning_rate or 0.0, trace)
         return trained._replace(
-            validation_seconds=self.validation_seconds(), wants_to_stop=wants_to_stop
+            validation_seconds=self.validation_seconds(),
+            wants_to_stop=wants_to_stop,
+            data_seconds=data_seconds,
         )
 
     def capture(self, works: list[Work]) -> dict[int, Captured]:

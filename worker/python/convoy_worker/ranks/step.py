@@ -48,6 +48,8 @@ class TrainedStep(NamedTuple):
     # The time that this worker has spent validating inside the step, if it did.
     validation_seconds: float | None = None
     wants_to_stop: bool = False
+    # The time that this worker has waited for its batches.
+    data_seconds: float = 0.0
 
 
 class StepResult(NamedTuple):

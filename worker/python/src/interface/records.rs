@@ -47,6 +47,7 @@ records! {
         trace: Vec<String>,
         validation_seconds: Option<f64>,
         wants_to_stop: bool,
+        data_seconds: f64,
     }
 
     struct KeptRows as "data.batch_file.KeptRows" {
