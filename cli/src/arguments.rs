@@ -141,7 +141,7 @@ pub(crate) enum Command {
     Quota(QuotaArguments),
     /// Set limits on users' slots, priorities and run times.
     Limit(LimitArguments),
-    /// Show slot-hours and GPU utilization, by user or by job.
+    /// Show used and lost slot-hours, by user, job or cause.
     Usage(UsageArguments),
     /// Cancel jobs.
     Cancel(CancelArguments),

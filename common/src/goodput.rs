@@ -31,6 +31,26 @@ pub struct TimeSpent {
     pub rework_us: u64,
 }
 
+/// The parts of [`TimeSpent`] in which the workers' slots were not used well, in microseconds. They
+/// don't affect the goodput; see [`crate::lost_time`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Waits {
+    /// Steps waited for batches.
+    pub data_us: u64,
+    /// Steps waited for members that were slower than the typical one.
+    pub slow_workers_us: u64,
+    /// Steps took longer than with the largest group so far.
+    pub missing_workers_us: u64,
+    /// The part of [`TimeSpent::waiting_us`] in which the store of streamed data was unavailable.
+    pub store_us: u64,
+}
+
+impl Waits {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 /// An activity other than a training step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Activity {
@@ -42,6 +62,8 @@ pub enum Activity {
     Recovery,
     /// [`TimeSpent::waiting_us`]
     Waiting,
+    /// [`Waits::store_us`]
+    Store,
 }
 
 /// Samples and step time of the job's largest worker group so far. Estimates the throughput without
@@ -61,6 +83,9 @@ pub struct TimeAccount {
     pub spent: TimeSpent,
     /// The reference rate. The field is still named `pace`, because that name is in stored data.
     pub pace: ReferenceRate,
+    /// Meaningful only in the account of a worker, not in a sum of accounts.
+    #[serde(default, skip_serializing_if = "Waits::is_empty")]
+    pub waits: Waits,
 }
 
 /// A job's goodput and a breakdown of its wall time.
@@ -182,9 +207,12 @@ impl TimeAccount {
             Activity::Evaluation => &mut spent.evaluation_us,
             Activity::Checkpoints => &mut spent.checkpoints_us,
             Activity::Recovery => &mut spent.recovery_us,
-            Activity::Waiting => &mut spent.waiting_us,
+            Activity::Waiting | Activity::Store => &mut spent.waiting_us,
         };
         add_micros(part, elapsed);
+        if activity == Activity::Store {
+            add_micros(&mut self.waits.store_us, elapsed);
+        }
     }
 
     /// Accounts for a rollback from step `reached` to `start`, by moving a proportional share of
@@ -217,6 +245,7 @@ impl TimeAccount {
             began_unix_ms: self.began_unix_ms,
             spent,
             pace: self.pace.merge(later.pace),
+            waits: Waits::default(),
         }
     }
 
@@ -246,7 +275,7 @@ impl TimeAccount {
         }
     }
 
-    /// Flattens the account for a handover between workers.
+    /// Flattens the account for a handover between older workers, which know no [`Waits`].
     #[must_use]
     pub fn as_array(&self) -> [u64; Self::ARRAY_LEN] {
         let [steps, evaluation, checkpoints, recovery, waiting, rework] = self.spent.parts();
@@ -281,6 +310,7 @@ impl TimeAccount {
                 samples,
                 steps_us,
             },
+            waits: Waits::default(),
         }
     }
 }

@@ -25,6 +25,7 @@ pub mod ledger;
 pub mod limits;
 pub mod listen;
 pub mod logged_values;
+pub mod lost_time;
 pub mod memory;
 pub mod metrics;
 pub mod mixture;

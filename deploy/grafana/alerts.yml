@@ -28,12 +28,12 @@ groups:
           description: "`convoy nodes` says which. `convoy forget NODE` takes one off the list that is gone for good."
 
       - alert: ConvoyGoodputLow
-        expr: max by (job) (convoy_job_goodput_ratio) < 0.5
+        expr: max by (job) (convoy_job_productive_ratio{period="recent"} or convoy_job_goodput_ratio unless on (job) convoy_job_productive_ratio) < 0.5
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} makes {{ $value | humanizePercentage }} of what it could"
-          description: "`convoy describe {{ $labels.job }}` says where the time goes: lost workers, missing nodes, steps done again."
+          description: "`convoy describe {{ $labels.job }}` says where the time goes, and what to do about the largest loss."
 
       - alert: ConvoyCheckpointsNotWritten
         expr: max by (job) (convoy_job_cannot_save) > 0

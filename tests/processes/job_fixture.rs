@@ -421,6 +421,7 @@ impl TrainingJob {
             goodput.wall_seconds < max_seconds,
             "{goodput:?} within {trained_ms} ms"
         );
+        assert_time_adds_up(view.time.expect("the job has had slots").as_ref(), times);
         goodput
     }
 }
@@ -477,4 +478,25 @@ pub(crate) fn worker_processes(view: &v1::JobView) -> Vec<WorkerProcess> {
             pid: worker.pid,
         })
         .collect()
+}
+
+/// Asserts that the parts of an ended job's time cover all from its start-up to its end.
+fn assert_time_adds_up(time: &v1::JobTime, times: v1::JobTimes) {
+    let whole_job = time.whole_job.as_ref().unwrap();
+    let total_ms = whole_job.productive_ms + whole_job.lost_ms.values().sum::<u64>();
+    let since = |unix_ms: Option<u64>| times.ended_unix_ms.unwrap() - unix_ms.unwrap();
+    // The job got its slots between its submission and its first generation. The slack is for the
+    // workers' clocks.
+    let was_paused = times.idle_ms > 0;
+    let min_ms = if was_paused {
+        0
+    } else {
+        since(times.started_unix_ms)
+    };
+    let expected = min_ms..since(times.submitted_unix_ms) + 100;
+    assert!(
+        expected.contains(&total_ms),
+        "{time:?} is not in {expected:?}"
+    );
+    assert!(whole_job.lost_ms["startup"] > 0, "{time:?}");
 }

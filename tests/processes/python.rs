@@ -10,6 +10,7 @@ mod hugging_face_steps;
 mod lightning_loop;
 mod loading;
 mod logged_values;
+mod lost_time;
 mod output_files;
 mod pins;
 mod pipelines;

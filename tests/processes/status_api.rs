@@ -8,7 +8,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use harness::{TestFolder, eventually};
+use harness::{TestFolder, convoy, eventually};
 
 use crate::leaders::EndlessJob;
 
@@ -145,4 +145,56 @@ fn grafana_and_alerts_query_only_existing_metrics() {
         let metrics = get(&endpoint, "/metrics");
         queried_metrics.is_subset(&metric_names(&metrics))
     });
+}
+
+#[test]
+fn lost_time_survives_a_change_of_leader_and_the_end_of_the_job() {
+    let mut endless_job = EndlessJob::start();
+    let (job, endpoints) = (
+        endless_job.job.to_string(),
+        endless_job.cluster.coordinators.endpoints(),
+    );
+    let run = |arguments: &str| {
+        let mut command = convoy();
+        command.args(arguments.split(' '));
+        let output = command
+            .args(["--coordinators", &endpoints])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let whole_job = || {
+        let described = run(&format!("describe {job} -o json"));
+        let described: convoy_status::Job = serde_json::from_str(&described).unwrap();
+        described.time.unwrap().whole_job
+    };
+    // Only committed time is in the usage history.
+    eventually("a committed report", || {
+        run("usage --by cause -o csv").contains("\nstartup,")
+    });
+    let before = whole_job();
+    let leader = endless_job.cluster.leader();
+    endless_job.cluster.coordinators.kill(&[leader]);
+    let leader = endless_job.cluster.leader();
+    eventually("further productive time", || {
+        whole_job().productive_seconds > before.productive_seconds
+    });
+    let startup_seconds = before.lost_seconds["startup"];
+    let metrics = get(
+        &endless_job.cluster.coordinators.endpoint(leader),
+        "/metrics",
+    );
+    let labels = format!(r#"job="{job}",period="whole_job",cause="startup""#);
+    let metric = format!("convoy_job_lost_seconds{{{labels}}} {startup_seconds}");
+    assert!(metrics.contains(&metric), "{metric} is not in:\n{metrics}");
+
+    run(&format!("cancel {job}"));
+    let ended = whole_job();
+    assert!(ended.seconds > before.seconds, "{ended:?}");
+    assert_eq!(ended, whole_job());
+    let (described, usage) = (run(&format!("describe {job}")), run("usage --by job"));
+    assert!(described.contains("largest loss"), "{described}");
+    assert!(usage.contains("were lost"), "{usage}");
+    println!("{described}{usage}{}", run("usage --by cause"));
 }

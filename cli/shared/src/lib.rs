@@ -18,6 +18,7 @@ pub mod growth;
 pub mod host;
 pub mod inputs;
 mod interrupt;
+pub mod lost_time;
 pub mod not_finite;
 pub mod packages;
 pub mod profile;

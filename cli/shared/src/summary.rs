@@ -79,6 +79,7 @@ pub fn summarise(
         metrics_step: earlier.map(|entry| entry.step),
         wall_seconds: wall_time.as_secs_f64(),
         images_per_second: Some(progress.images_per_second).filter(|rate| *rate > 0.0),
+        time: status.time,
         goodput: goodput(view),
         workers: u32::try_from(members.count()).unwrap_or(u32::MAX),
         audit: None,

@@ -148,7 +148,7 @@ pub(crate) struct UsageArguments {
     /// How far to look back. The period begins at midnight UTC of that day.
     #[arg(long, value_name = "DURATION", value_parser = seconds, default_value = "30d")]
     pub(crate) since: u64,
-    /// How to group the rows. JSON has both lists.
+    /// How to group the rows. `cause` sums the lost slot-hours of all jobs. JSON has everything.
     #[arg(long, value_enum, default_value_t = UsageGrouping::User)]
     pub(crate) by: UsageGrouping,
     /// Output format.
@@ -162,6 +162,7 @@ pub(crate) struct UsageArguments {
 pub(crate) enum UsageGrouping {
     User,
     Job,
+    Cause,
 }
 
 /// Parses a duration, and rounds it up to whole seconds.

@@ -15,8 +15,8 @@ use convoy_cli::formatting::{
     count, duration_ms, grouped, one_line, printable, printable_lines, short_list, size,
     skipped_samples,
 };
-use convoy_cli::goodput;
 use convoy_cli::timestamps::{age, now_unix_ms, utc};
+use convoy_cli::{goodput, lost_time};
 use convoy_common::bucket::is_bucket;
 use convoy_common::ids::StepIndex;
 use convoy_common::job_kind::JobKind;
@@ -158,8 +158,7 @@ fn rows(job: &Job, now_unix_ms: u64) -> Vec<(&'static str, String)> {
             .map(|entry| ("progress", format_progress(entry))),
     );
     let goodput = job.goodput.map(goodput::from_status);
-    let goodput = goodput.as_ref().and_then(goodput::line);
-    rows.extend(goodput.map(|line| ("goodput", line)));
+    rows.extend(lost_time::rows(job.time.as_ref(), goodput));
     let mut evaluations = Vec::from_iter(&job.evaluations);
     evaluations.retain(|entry| !entry.results.is_empty());
     for entry in newest(&evaluations) {

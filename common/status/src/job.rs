@@ -17,6 +17,7 @@ use crate::diagnostic::Diagnostic;
 use crate::evaluation::Evaluation;
 use crate::gpus::JobGpus;
 use crate::input::{Input, Staging};
+use crate::job_time::JobTime;
 use crate::not_finite::NotFiniteStep;
 use crate::ring::Ring;
 use crate::scheduling::Scheduling;
@@ -74,7 +75,11 @@ pub struct Job {
     pub straggler: Option<Straggler>,
     /// Training progress; null until known.
     pub progress: Option<Progress>,
-    /// A breakdown of the wall time; null until training starts.
+    /// Productive and lost time; null for a command, and until the job has had slots.
+    #[serde(default)]
+    pub time: Option<JobTime>,
+    /// An older breakdown, which leaves out the start-up and counts waits inside steps as useful;
+    /// null until training starts.
     pub goodput: Option<Goodput>,
     /// The accuracy of the latest evaluation, from 0 to 1; null before the first.
     pub test_accuracy: Option<f64>,
@@ -263,6 +268,7 @@ impl From<v1::JobView> for Job {
             straggler: straggler(&workers),
             workers,
             progress: view.progress.map(Progress::from),
+            time: view.time.map(|time| JobTime::from(*time)),
             goodput: view.goodput.map(Goodput::from),
             test_accuracy: evaluations.last().and_then(Evaluation::accuracy),
             best_step: view.best_step,

@@ -1,6 +1,8 @@
 //! Status API types for the slot time that users and jobs have used. A *slot* is a node's capacity
 //! for one worker.
 
+use std::collections::BTreeMap;
+
 use convoy_proto::v1;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -28,6 +30,9 @@ pub struct UsageEntry {
     pub job: Option<String>,
     /// The slots of its workers, times the hours for which they held them.
     pub slot_hours: f64,
+    /// The part of `slot_hours` that training jobs lost, by cause, as in a job's `time`.
+    #[serde(default)]
+    pub lost_slot_hours: BTreeMap<String, f64>,
     /// The mean GPU utilization, from 0 to 1; null if no GPU was measured.
     pub gpu_utilization: Option<f64>,
 }
@@ -44,10 +49,13 @@ impl From<v1::UsageHistoryReply> for UsageHistory {
 
 impl From<v1::UsageEntry> for UsageEntry {
     fn from(entry: v1::UsageEntry) -> Self {
+        let hours = |ms: u64| ms as f64 / MS_PER_HOUR;
+        let lost = entry.lost_slot_ms.into_iter();
         Self {
             user: crate::non_default(entry.user),
             job: crate::non_default(entry.job_id),
-            slot_hours: entry.slot_ms as f64 / MS_PER_HOUR,
+            slot_hours: hours(entry.slot_ms),
+            lost_slot_hours: lost.map(|(cause, ms)| (cause, hours(ms))).collect(),
             gpu_utilization: entry.gpu_utilization,
         }
     }

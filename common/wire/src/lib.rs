@@ -11,6 +11,7 @@ pub mod exit;
 pub mod hangs;
 pub mod inputs;
 pub mod logged_values;
+pub mod lost_time;
 pub mod metrics;
 pub mod not_finite;
 pub mod owner;
@@ -21,7 +22,7 @@ pub mod stacks;
 
 use std::time::Duration;
 
-use convoy_common::goodput::{ReferenceRate, TimeAccount, TimeSpent};
+use convoy_common::goodput::{ReferenceRate, TimeAccount, TimeSpent, Waits};
 use convoy_common::ids::{
     Attempt, EpochIndex, Generation, Incarnation, JobId, Phase, Position, StepIndex, WorkerId,
     WorkerRef,
@@ -159,6 +160,10 @@ pub fn time_account(account: &TimeAccount) -> v1::TimeAccount {
         pace_members: reference_rate.members,
         pace_samples: reference_rate.samples,
         pace_steps_us: reference_rate.steps_us,
+        data_wait_us: account.waits.data_us,
+        slow_workers_us: account.waits.slow_workers_us,
+        missing_workers_us: account.waits.missing_workers_us,
+        store_wait_us: account.waits.store_us,
     }
 }
 
@@ -178,6 +183,12 @@ pub fn parse_time_account(wire: &v1::TimeAccount) -> TimeAccount {
             members: wire.pace_members,
             samples: wire.pace_samples,
             steps_us: wire.pace_steps_us,
+        },
+        waits: Waits {
+            data_us: wire.data_wait_us,
+            slow_workers_us: wire.slow_workers_us,
+            missing_workers_us: wire.missing_workers_us,
+            store_us: wire.store_wait_us,
         },
     }
 }
@@ -241,7 +252,15 @@ mod tests {
             };
             assert_eq!(parse_position(Some(&position(expected))), Ok(expected));
         }
-        let account = TimeAccount::from_array(std::array::from_fn(|number| number as u64));
+        let account = TimeAccount {
+            waits: Waits {
+                data_us: 11,
+                slow_workers_us: 12,
+                missing_workers_us: 13,
+                store_us: 14,
+            },
+            ..TimeAccount::from_array(std::array::from_fn(|number| number as u64))
+        };
         assert_eq!(parse_time_account(&time_account(&account)), account);
     }
 

@@ -11,6 +11,7 @@ mod inputs;
 mod lists;
 mod load;
 mod logs;
+mod lost_time;
 mod numerics;
 mod outgoing;
 mod progress;

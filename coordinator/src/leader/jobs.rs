@@ -354,10 +354,11 @@ impl LiveJob {
             write_errors: &self.ending.write_errors(job),
             progress: self.progress.newest(),
             evidence: &self.evidence,
-            // This field and the next two come from other parts of the leader.
+            // This field and the next three come from other parts of the leader.
             warnings: &[],
             uploaded: None,
             is_single_run: false,
+            unix_ms: 0,
             plan,
             inputs: LiveInputs {
                 holders: Some(inputs.holders()),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use convoy_common::ids::{JobId, NodeId};
 use convoy_state_machine::Cluster;
-use convoy_state_machine::job::Job;
+use convoy_state_machine::job::{Job, PhaseName};
 use convoy_state_machine::view::{JobView, LiveState, job_view};
 use tokio::sync::watch;
 
@@ -164,12 +164,12 @@ impl<L: Log> Leader<L> {
     /// Publishes the job's view if it is missing or may be stale.
     pub(super) fn publish_now(&mut self, id: &JobId) {
         let is_outdated = self.views.outdated.remove(id) || self.views.changed.contains(id);
-        // Always rebuild the views of ended, queued and paused jobs, because they change without
-        // being marked: inputs are evicted or copied, or the job moves up in the queue.
+        // Always rebuild the views of jobs that don't train, because they change without being
+        // marked: inputs are evicted or copied, the job moves up in the queue, or it loses time.
         let may_change_unmarked = self
             .cluster
             .job(id)
-            .is_some_and(|job| job.phase.is_over() || job.is_queued() || job.paused.is_some());
+            .is_some_and(|job| job.state() != PhaseName::Training || job.paused.is_some());
         if is_outdated || may_change_unmarked || self.views.newest(id).is_none() {
             self.publish(id);
         }
@@ -211,6 +211,7 @@ impl<L: Log> Leader<L> {
                 let progress = live.progress.or(committed_progress);
                 read(LiveState {
                     is_single_run: self.is_single_run,
+                    unix_ms: self.proposals.unix_ms(),
                     progress,
                     warnings,
                     uploaded: self.newest_uploaded(job),

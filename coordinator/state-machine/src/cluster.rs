@@ -21,6 +21,7 @@ mod interrupted_starts;
 mod job_table;
 mod job_totals;
 mod jobs;
+mod lost_time;
 mod node_health;
 mod nodes;
 mod notifications;

@@ -62,7 +62,7 @@ impl Job {
         self.progress = Some(progress);
     }
 
-    fn recorded_account(&self) -> Option<&TimeAccount> {
+    pub(crate) fn recorded_account(&self) -> Option<&TimeAccount> {
         self.unless_rolled_back(self.progress.as_ref())?
             .time
             .as_deref()
@@ -84,6 +84,9 @@ impl Job {
         let reached = newest.map(|progress| progress.position.step).or(restored);
         let time = self.time(None);
         self.time_before = time.map(|time| time.rolled_back(reached.unwrap_or_default(), start));
+        if let Some(tracker) = &mut self.time_tracker {
+            tracker.on_rollback(reached.unwrap_or_default(), start);
+        }
     }
 
     /// Returns `progress` unless it predates the last rollback.

@@ -42,6 +42,7 @@ use crate::records::{
 };
 use crate::spec::StoredSpec;
 use crate::suspicion::Suspicion;
+use crate::time_tracker::TimeTracker;
 
 pub use crate::cluster::file_copies::FileCopy;
 pub use crate::cluster::removals::RemovalRecord;
@@ -140,6 +141,9 @@ pub struct Job {
     /// from the gap before the next breakdown, so that a pause does not count as waiting.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pending_idle_ms: u64,
+    /// `None` for a command, until the job has had slots, and before cluster version 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_tracker: Option<Box<TimeTracker>>,
     /// Ordered from oldest to newest. Holds the newest [`crate::limits::MAX_EVALUATIONS`] and, from
     /// cluster version 5 on, also the best evaluation and the evaluations of `checkpoints`.
     pub evaluations: Vec<Evaluation>,

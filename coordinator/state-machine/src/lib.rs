@@ -44,6 +44,7 @@ pub mod spec;
 pub mod starts;
 pub mod suspicion;
 pub mod text;
+pub mod time_tracker;
 pub mod usage_history;
 pub mod version;
 pub mod worker_set;

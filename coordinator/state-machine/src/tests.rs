@@ -22,6 +22,7 @@ mod ledger;
 mod lifecycle;
 mod lists;
 mod lost_copies;
+mod lost_time;
 mod member_losses;
 mod nodes;
 mod not_finite;

@@ -8,15 +8,17 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use convoy_common::ids::{JobId, UserName};
+use convoy_common::lost_time::LostTime;
 use serde::{Deserialize, Serialize};
 
+use crate::codec::is_default;
 use crate::job::Job;
 use crate::shared_map::SharedMap;
 
 pub const DAY_MS: u64 = 86_400_000;
 /// The number of days that are kept: a year and a month, enough for an annual report.
 pub const MAX_DAYS: usize = 400;
-/// Jobs that are listed separately per day. This keeps the history below about 10 MB.
+/// Jobs that are listed separately per day. This keeps the history below about 15 MB.
 pub const MAX_JOBS_PER_DAY: usize = 200;
 /// Jobs that are listed in a report. This keeps a report within one message.
 const MAX_REPORTED_JOBS: usize = 10_000;
@@ -40,6 +42,9 @@ pub struct UsageEntry {
     pub job: Option<JobId>,
     pub slot_ms: u64,
     pub gpus: GpuSamples,
+    /// The part of the slot time that was lost. It counts on the day on which it became known.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lost: LostTime,
 }
 
 /// Measurements of the utilization of single GPUs.
@@ -90,6 +95,7 @@ impl UsageEntry {
     fn merge(&mut self, other: &Self) {
         self.slot_ms = self.slot_ms.saturating_add(other.slot_ms);
         self.gpus.merge(other.gpus);
+        self.lost = self.lost.plus(&other.lost);
     }
 }
 
@@ -153,6 +159,18 @@ impl UsageHistory {
             job: Some(job.id.clone()),
             slot_ms: 0,
             gpus,
+            lost: LostTime::default(),
+        };
+        self.add(unix_ms / DAY_MS, entry);
+    }
+
+    pub(crate) fn add_lost_time(&mut self, job: &Job, lost: LostTime, unix_ms: u64) {
+        let entry = UsageEntry {
+            user: job.owner_name().cloned(),
+            job: Some(job.id.clone()),
+            slot_ms: 0,
+            gpus: GpuSamples::default(),
+            lost,
         };
         self.add(unix_ms / DAY_MS, entry);
     }
@@ -187,6 +205,7 @@ impl UsageHistory {
                 job: Some(job.clone()),
                 slot_ms: length_ms * u64::from(meter.slots),
                 gpus: GpuSamples::default(),
+                lost: LostTime::default(),
             };
             self.add(start / DAY_MS, entry);
             start += length_ms;

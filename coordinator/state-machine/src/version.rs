@@ -207,6 +207,8 @@ impl ClusterVersion {
     /// Jobs can learn their timeouts, commands can be watched, and a node's offer says whether its
     /// agent knows that.
     pub const LEARNED_TIMEOUTS: Self = Self(8);
+    /// Jobs and the usage history record lost time by cause.
+    pub const LOST_TIME: Self = Self(8);
 }
 
 impl Default for ClusterVersion {

@@ -95,6 +95,8 @@ impl GroupVersion {
     pub const FROZEN_BUCKETS: Self = Self(8);
     /// Each generation begins by agreeing on the epoch of `--pause-after-epoch`.
     pub const PLANNED_PAUSES: Self = Self(8);
+    /// Members compare their step times, to find out what they have waited for.
+    pub const STEP_WAITS: Self = Self(8);
     pub const NEWEST: Self = Self::PIPELINED_RANKS;
 }
 

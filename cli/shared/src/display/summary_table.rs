@@ -11,7 +11,7 @@ use convoy_common::ledger::comparability_note;
 use convoy_common::metrics::{self, ACCURACY, LOSS};
 
 use crate::summary::{Outcome, RunSummary, SkippedSteps};
-use crate::{formatting, goodput};
+use crate::{formatting, lost_time};
 
 /// Keeps lines readable when the output goes to a file.
 const WIDTH_WITHOUT_TERMINAL: u16 = 120;
@@ -58,7 +58,7 @@ pub fn summary_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         .comparable_until_step
         .map(StepIndex)
         .map(comparability_note);
-    let rows = [
+    let results = [
         ("job", summary.job.as_ref().map(ToString::to_string)),
         ("outcome", Some(outcome(summary.outcome).to_owned())),
         (
@@ -81,7 +81,9 @@ pub fn summary_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         ("test metrics", metrics(summary)),
         ("wall time", Some(formatting::duration(wall_time))),
         ("speed", summary.images_per_second.map(formatting::rate)),
-        ("goodput", summary.goodput.as_ref().and_then(goodput::line)),
+    ];
+    let time = lost_time::rows(summary.time.as_ref(), summary.goodput);
+    let details = [
         (
             "workers",
             Some(summary.workers.to_string()).filter(|_| summary.workers > 0),
@@ -97,9 +99,11 @@ pub fn summary_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         ("note", summary.best_not_kept.clone()),
         ("logs", logs(&summary.logs, folder)),
     ];
-    rows.into_iter()
-        .filter_map(|(name, value)| Some((name, value?)))
-        .collect()
+    let known = |(name, value): (&'static str, Option<String>)| Some((name, value?));
+    let mut rows = Vec::from_iter(results.into_iter().filter_map(known));
+    rows.extend(time);
+    rows.extend(details.into_iter().filter_map(known));
+    rows
 }
 
 /// Lists each log file or, if there are many, only their folders.
@@ -216,6 +220,7 @@ mod tests {
             metrics: [("f1".to_owned(), Some(0.81234))].into(),
             wall_seconds: 65.2,
             images_per_second: Some(5119.7),
+            time: None,
             goodput: Some(Goodput {
                 share: Some(0.975),
                 wall_seconds: 60.0,

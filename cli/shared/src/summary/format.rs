@@ -69,7 +69,10 @@ pub struct RunSummary {
     pub wall_seconds: f64,
     /// Training images per second over all workers, without evaluation and checkpoints.
     pub images_per_second: Option<f64>,
-    /// Breakdown of the wall time since training started.
+    /// The job's productive and lost time. That of a resumed job includes its earlier runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<convoy_status::JobTime>,
+    /// Breakdown of the wall time since training started, in which waits inside steps are useful.
     #[serde(default)]
     pub goodput: Option<Goodput>,
     /// The number of workers that were training at the end.
@@ -160,6 +163,7 @@ mod tests {
             metrics: BTreeMap::new(),
             wall_seconds: 12.5,
             images_per_second: None,
+            time: None,
             goodput: Some(Goodput {
                 share: Some(0.75),
                 wall_seconds: 8.0,

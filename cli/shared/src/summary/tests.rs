@@ -91,6 +91,7 @@ fn finished_run_is_summarised_from_its_last_view() {
         metrics: BTreeMap::new(),
         wall_seconds: 90.5,
         images_per_second: Some(5120.5),
+        time: None,
         goodput: Some(Goodput {
             share: Some(0.5),
             ..Goodput::default()

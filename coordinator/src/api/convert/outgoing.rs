@@ -206,6 +206,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         revision: numbered.revision,
         term: numbered.term,
         annotations: view.annotations.clone(),
+        time: view.time.as_ref().map(super::lost_time::job_time),
         goodput: view.goodput.as_ref().map(goodput),
         barred_nodes: excluded_nodes.map(numerics::excluded_node).collect(),
         repeated_breaks: view.repeated_breaks.clone(),

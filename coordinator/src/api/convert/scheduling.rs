@@ -104,6 +104,7 @@ pub(in crate::api) fn usage_history(report: UsageReport) -> v1::UsageHistoryRepl
         user: super::accounts::user(entry.user.as_ref()),
         job_id: entry.job.map(|job| job.to_string()).unwrap_or_default(),
         slot_ms: entry.slot_ms,
+        lost_slot_ms: convoy_wire::lost_time::lost_time(&entry.lost),
         gpu_utilization: entry.gpus.mean(),
     };
     v1::UsageHistoryReply {

@@ -3,6 +3,7 @@
 
 mod data_waits;
 mod gpus;
+mod lost_time;
 mod queue;
 mod training;
 
@@ -150,6 +151,7 @@ async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiErro
     );
     let queue_metrics = queue::QueueMetrics::default();
     let data_waits = data_waits::DataWaitMetrics::default();
+    let lost_time = lost_time::LostTimeMetrics::default();
     let gpus = gpus::GpuMetrics::default();
     let mut after = None;
     loop {
@@ -167,7 +169,8 @@ async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiErro
             let waits = matches!(state, JobState::Waiting | JobState::Forming);
             let trains = state == JobState::Training || (waits && has_trained);
             // `Running` is the state of a job that runs a command. It has only GPU metrics.
-            if trains || state == JobState::Running {
+            // A job that is forming for the first time also has its start-up to show.
+            if trains || matches!(state, JobState::Running | JobState::Forming) {
                 let job = summary.id;
                 let view = api
                     .call_leader(|reply| Event::StaleRead(StateRead::Describe { job, reply }))
@@ -177,6 +180,7 @@ async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiErro
                     training.add(&job);
                     data_waits.add(&job);
                 }
+                lost_time.add(&job);
                 gpus.add(&job);
             }
         }
@@ -193,6 +197,7 @@ async fn register_jobs(registry: &mut Registry, api: &Api) -> Result<(), ApiErro
     evaluation_metrics.register(registry);
     training.register(registry);
     data_waits.register(registry);
+    lost_time.register(registry);
     gpus.register(registry);
     queue_metrics.register(registry);
     Ok(())

@@ -88,7 +88,7 @@ pub(super) struct UsagePeriod {
     stale: Option<Stale>,
 }
 
-/// Get the slot-hours and GPU utilization of users and jobs
+/// Get the slot-hours, lost slot-hours and GPU utilization of users and jobs
 #[utoipa::path(get, path = "/v1/usage/history", tag = "cluster", params(UsagePeriod), responses((status = 200, body = UsageHistory), ErrorResponses))]
 pub(super) async fn usage_history(
     State(api): State<Api>,

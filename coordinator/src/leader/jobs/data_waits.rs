@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use convoy_common::ids::WorkerRef;
-use convoy_common::spec::{DataFiles, JobSpec};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::limits::MAX_SUMMARY_REASON_BYTES;
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::view::{DataWait, StepTimes};
+use convoy_state_machine::view::{DataWait, StepTimes, data_advice};
 use convoy_state_machine::worker_set::format_workers;
 
 use super::JobContext;
@@ -73,7 +72,7 @@ impl DataWaits {
         (is_known && !job.phase.is_over()).then(|| DataWait {
             share: share.unwrap_or(0.0),
             advice: (share >= Some(MIN_SHARE_FOR_ADVICE))
-                .then(|| *self.advice.get_or_init(|| advice(job))),
+                .then(|| *self.advice.get_or_init(|| data_advice(job))),
             reason,
         })
     }
@@ -89,17 +88,4 @@ fn data_share(step: StepTimes) -> f64 {
     ];
     let total_us = others.into_iter().fold(step.data_us, u64::saturating_add);
     step.data_us as f64 / total_us.max(1) as f64
-}
-
-fn advice(job: &Job) -> &'static str {
-    let spec = JobSpec::from_json(job.spec.json()).ok();
-    let Some(DataFiles::Images(images)) = spec.and_then(|spec| Some(spec.data?.files)) else {
-        return "raise training.data_threads";
-    };
-    match images.stream {
-        true => {
-            "raise training.data_threads; if downloads are the bottleneck, raise data.cache_mb, pack the images with `convoy data pack`, or use a store closer to the nodes"
-        }
-        false => "raise training.data_threads, or pack the images with `convoy data pack`",
-    }
 }

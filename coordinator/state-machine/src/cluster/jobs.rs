@@ -207,6 +207,7 @@ pub(super) fn new_job(
         progress: None,
         time_before: None,
         pending_idle_ms: 0,
+        time_tracker: None,
         evaluations: Vec::new(),
         classes: None,
         not_finite_steps: Vec::new(),

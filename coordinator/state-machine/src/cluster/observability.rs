@@ -9,6 +9,7 @@ use crate::command::{Command, CommandResult, Outcome};
 use crate::curve::CurvePoint;
 use crate::event::{Event, EventLog, facts};
 use crate::job::Job;
+use crate::time_tracker::TimeTracker;
 use crate::version::ClusterVersion;
 
 impl Cluster {
@@ -35,6 +36,8 @@ impl Cluster {
         let event_command = facts::is_event(&command).then(|| command.clone());
         let slot_change = facts::slot_change(self, &command);
         let is_progress = matches!(command, Command::RecordProgress { .. });
+        let is_formation = matches!(command, Command::FormGeneration(_));
+        let is_stall = matches!(command, Command::RecordStall { .. });
         // A client can add annotations without waiting for the workers to end.
         let is_annotation = matches!(command, Command::AnnotateJob { .. });
         let existing = job.as_ref().and_then(|job| self.jobs.get(job));
@@ -60,6 +63,11 @@ impl Cluster {
             self.record_times(&job, unix_ms, before, is_progress);
             self.record_size_change(&job, size_before, unix_ms);
             self.record_pause(&job, unix_ms, idle_since, is_progress);
+            if is_formation {
+                self.track_time(&job, TimeTracker::on_formed);
+            } else if is_stall {
+                self.track_time(&job, |tracker, _, _| tracker.on_interrupted());
+            }
             if !changed_jobs.contains(&job) {
                 changed_jobs.push(job);
             }

@@ -24,6 +24,7 @@ use crate::node::NodeState;
 use crate::records::{Checkpoint, GenerationRecord, Holder};
 use crate::shared_map::SharedMap;
 use crate::text::truncate_path;
+use crate::time_tracker::TimeTracker;
 use crate::version::ClusterVersion;
 
 /// How many job and generation numbers to skip. Users read these numbers, so they are kept small
@@ -80,6 +81,7 @@ impl Cluster {
         self.usage.stop_all(self.events.latest_unix_ms());
         let jobs: Vec<JobId> = self.jobs().map(|job| job.id.clone()).collect();
         for job in jobs {
+            self.track_time(&job, TimeTracker::stop);
             self.recover_job(&job, recovery.epoch);
         }
         let event_unix_ms = self.events.advance_clock(Some(unix_ms));

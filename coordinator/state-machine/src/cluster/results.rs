@@ -4,6 +4,7 @@
 //! that it trains with), so that stale reports can be rejected. An *elastic* cluster is one whose
 //! version lets jobs survive the loss of workers.
 
+use convoy_common::goodput::Waits;
 use convoy_common::ids::{JobId, Rank, StepIndex, WorkerRef};
 use convoy_common::not_finite::NotFiniteStep;
 
@@ -34,6 +35,14 @@ impl Cluster {
         if self.version < ClusterVersion::LOGGED_VALUES {
             progress.values.clear();
         }
+        if self.version < ClusterVersion::LOST_TIME
+            && let Some(time) = &mut progress.time
+        {
+            time.waits = Waits::default();
+        }
+        self.track_time(&fence.worker.job, |tracker, job, unix_ms| {
+            tracker.on_progress(job, &progress, unix_ms);
+        });
         let keeps_rate = self.version >= ClusterVersion::SCHEDULING;
         let job = self.job_mut(&fence.worker.job)?;
         if keeps_rate {

@@ -39,7 +39,10 @@ impl Cluster {
         if self.version < ClusterVersion::USAGE_HISTORY {
             return;
         }
-        for job in ids.iter().filter_map(|id| self.jobs.get(id)) {
+        for id in ids {
+            let Some(job) = self.jobs.get(id) else {
+                continue;
+            };
             let workers = if job.phase.is_over() {
                 0
             } else {
@@ -47,6 +50,7 @@ impl Cluster {
             };
             let slots = saturating_u32(workers).saturating_mul(job.spec.slots_per_worker());
             self.usage.set_slots(job, slots, unix_ms);
+            self.track_slots(id, slots);
         }
     }
 

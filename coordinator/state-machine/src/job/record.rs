@@ -2,6 +2,7 @@
 //! storage bucket. A new job, in any cluster, can inherit the record and so continue the old job.
 
 use convoy_common::bucket::DATA_ANNOTATION;
+use convoy_common::goodput::Waits;
 use convoy_common::ids::{Attempt, Generation, JobId, NodeId, StepIndex};
 use convoy_common::inputs::Pins;
 use serde::{Deserialize, Serialize};
@@ -140,8 +141,8 @@ impl Job {
             forgotten_epochs: self.forgotten_epochs,
             numerics: self.numerics.clone(),
             hardware_moves: self.hardware.moves.clone(),
-            // The record format is frozen, and has no room for values that a script logs.
-            progress: self.progress.clone().map(without_values),
+            // The record format is frozen, and has no room for waits or logged values.
+            progress: self.progress.clone().map(in_record_format),
             curve: self.curve.points().to_vec(),
         }
     }
@@ -168,7 +169,7 @@ impl Job {
         self.numerics = record.numerics.map(NumericsClass::truncated);
         self.hardware.moves = record.hardware_moves;
         // The new job measures its own time, so the old time breakdown is dropped.
-        let progress = record.progress.map(without_values);
+        let progress = record.progress.map(in_record_format);
         self.progress = progress.map(|last| Progress { time: None, ..last });
         for point in record.curve {
             self.curve.add(point);
@@ -196,9 +197,10 @@ pub(crate) fn bucket_node() -> NodeId {
     NodeId::try_from(BUCKET_NODE.to_owned()).expect("the constant is a valid name")
 }
 
-fn without_values(progress: Progress) -> Progress {
-    Progress {
-        values: Vec::new(),
-        ..progress
+fn in_record_format(mut progress: Progress) -> Progress {
+    progress.values.clear();
+    if let Some(time) = &mut progress.time {
+        time.waits = Waits::default();
     }
+    progress
 }

@@ -5,6 +5,7 @@ mod capacity;
 mod command;
 mod inputs;
 mod lists;
+mod lost_time;
 mod reason;
 mod recovery_point;
 mod scheduling;
@@ -42,6 +43,7 @@ pub use capacity::Capacity;
 pub use command::CommandView;
 pub use inputs::{InputView, LiveInputs};
 pub use lists::{JobSummary, NodeView, SlotUse, job_summary, node_view};
+pub use lost_time::{LargestLoss, PeriodView, TimeView, data_advice};
 pub use recovery_point::RecoveryPoint;
 pub use scheduling::SchedulingView;
 pub use stall::StallView;
@@ -79,6 +81,7 @@ pub struct JobView {
     pub workers: Vec<WorkerView>,
     /// `None` while unknown.
     pub progress: Option<Progress>,
+    pub time: Option<TimeView>,
     /// The time breakdown, once the job trains.
     pub goodput: Option<Goodput>,
     /// Newest last.
@@ -190,6 +193,8 @@ pub struct LiveState<'a> {
     pub plan: &'a Plan,
     /// Whether the cluster lasts for one CLI command, which provides its nodes.
     pub is_single_run: bool,
+    /// The current time.
+    pub unix_ms: u64,
 }
 
 #[must_use]
@@ -226,6 +231,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
             .map(|(id, worker)| worker_view(job, *id, worker, live))
             .collect(),
         progress: progress.map(|progress| with_total_times(progress, goodput.as_ref())),
+        time: TimeView::new(job, live),
         goodput,
         evaluations: job.evaluations.clone(),
         classes: job

@@ -51,6 +51,7 @@ pub(super) fn with_fresh_leader<T>(inspect: impl FnOnce(LiveState<'_>) -> T) -> 
     let (no_workers, evidence) = (BTreeSet::new(), Evidence::default());
     inspect(LiveState {
         is_single_run: false,
+        unix_ms: 0,
         inputs: crate::view::LiveInputs::default(),
         attached: &no_workers,
         loaded: &no_workers,

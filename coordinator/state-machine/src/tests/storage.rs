@@ -379,7 +379,7 @@ fn largest_admissible_state_fits_into_a_snapshot() {
     let nodes = MAX_NODES as u64 * largest_node_bytes();
     // An event, or the answer to a client, holds at most one reason.
     let events_and_answers = (MAX_EVENTS + MAX_CLIENTS) * (MAX_REASON_BYTES + ENTRY_BYTES);
-    let usage_per_day = MAX_USERS * (MAX_ID_BYTES + 100) + MAX_JOBS_PER_DAY * ENTRY_BYTES / 2;
+    let usage_per_day = MAX_USERS * (MAX_ID_BYTES + 170) + MAX_JOBS_PER_DAY * ENTRY_BYTES / 2;
     // Accounts, quotas and limits; the meters, long waits and short pause reasons of jobs.
     let small_entries = (MAX_USERS + MAX_OPEN_JOBS) * ENTRY_BYTES;
     let others = (events_and_answers + MAX_DAYS * usage_per_day + small_entries) as u64;

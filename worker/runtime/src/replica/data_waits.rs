@@ -128,7 +128,7 @@ impl Training {
             }
             self.liveness.record_store_wait();
             std::thread::sleep(POLL_INTERVAL);
-            self.record_time(Activity::Waiting);
+            self.record_time(Activity::Store);
         }
         Ok(())
     }

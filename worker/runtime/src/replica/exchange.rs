@@ -43,6 +43,7 @@ pub(super) enum Topic {
     Benchmark,
     Roles,
     ComputeBenchmark,
+    StepTimes,
 }
 
 /// A series of exchanges, which all members must make in the same order.

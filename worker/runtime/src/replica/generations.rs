@@ -20,6 +20,7 @@ use super::benchmark::Benchmark;
 use super::epoch_end::EpochEnd;
 use super::group::{JoinError, JoinedGroup};
 use super::next_group::{PendingGroup, SwitchRole};
+use super::step_waits::StepNotes;
 use super::training::{Interruption, Training};
 use super::{Event, EventSender};
 
@@ -104,6 +105,7 @@ impl Training {
         let _guard = liveness.start_training(self.agenda.position());
         loop {
             self.progress.start_generation(self.completed());
+            self.step_notes = StepNotes::default();
             let rank = group.own_member.rank;
             let position = self.agenda.position();
             self.curves.start_generation(rank, position, &self.progress);

@@ -35,6 +35,7 @@ pub(crate) mod replay;
 mod restore;
 mod ring;
 mod roles;
+mod step_waits;
 mod stopwatch;
 #[cfg(test)]
 mod tests;

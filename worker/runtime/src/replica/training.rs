@@ -33,6 +33,7 @@ use super::load::LoadedJob;
 use super::loss_file::{LossFile, StepRecord};
 use super::next_group::{GroupBuilder, PreparedSwitch};
 use super::progress::{CompletedWork, Progress};
+use super::step_waits::StepNotes;
 use super::stopwatch::Stopwatch;
 use super::{Event, EventSender};
 
@@ -92,6 +93,7 @@ pub(super) struct Training {
     pub(super) progress: Progress,
     /// Measures the time not yet attributed to an activity.
     pub(super) stopwatch: Stopwatch,
+    pub(super) step_notes: StepNotes,
     pub(super) checkpoints: CheckpointWriter,
     pub(super) checkpoint_timer: CheckpointTimer,
     pub(super) checks: ConsistencyChecks,
@@ -126,6 +128,7 @@ impl Training {
             group: None,
             progress,
             stopwatch: Stopwatch::start(),
+            step_notes: StepNotes::default(),
             checkpoints,
             checkpoint_timer,
             checks,
@@ -272,6 +275,7 @@ impl Training {
         let (completed, elapsed) = (self.completed(), self.take_step_time());
         self.progress
             .record_step(completed, epoch, &report, group.roles.owners(), elapsed);
+        self.note_step(elapsed, group);
         if let Some(skipped) = self.loaded.engine.skipped_samples() {
             self.progress.epoch_skips.add(report.samples, skipped);
         }
@@ -289,7 +293,8 @@ impl Training {
             self.diagnose(step, group, sender);
         }
         self.compare_members(group, Comparison::Step)?;
-        self.check_state(group, sender)
+        self.check_state(group, sender)?;
+        self.compare_step_notes(group, self.switch.is_some(), sender)
     }
 
     fn record_losses(
