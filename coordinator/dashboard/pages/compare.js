@@ -138,6 +138,7 @@ function outcomes(sides) {
     ['Training loss, last batch', ({ progress }) => loss(progress?.loss)],
     ['Average samples/s', ({ progress }, { fork }) => number(progress?.step_seconds > 0 ? (progress.samples * (1 - (fork?.step ?? 0) / progress.step)) / progress.step_seconds : null)],
     ['Wall time', ({ goodput }) => duration(goodput && 1_000 * goodput.wall_seconds)],
+    ['Productive', ({ time: spent }) => percent(spent?.whole_job.productive_share)],
     ['Goodput', ({ goodput }) => percent(goodput?.share)],
     ['Workers', ({ workers_wanted: wanted }) => number(wanted)],
     ['Generations', ({ generation }) => number(generation)],

@@ -14,6 +14,7 @@ import { checkpointsPanel } from './job/checkpoints.js';
 import { classesPanel } from './job/classes.js';
 import { ledgerPanel } from './job/ledger.js';
 import { makeLogs } from './job/logs.js';
+import { timePanel } from './job/lost_time.js';
 import { reasonBlock } from './job/reason.js';
 import { shardsPanel } from './job/shards.js';
 import { followJob } from './job/source.js';
@@ -24,7 +25,7 @@ import { workersPanel } from './job/workers.js';
 const MAX_NOT_FINITE_SHOWN = 2;
 
 const SECTIONS = [
-  ['curves', 'Curves'], ['images', 'Images'], ['goodput', 'Goodput'], ['generations', 'Generations'], ['recoveries', 'Recoveries'], ['workers', 'Workers'],
+  ['curves', 'Curves'], ['images', 'Images'], ['goodput', 'Time'], ['generations', 'Generations'], ['recoveries', 'Recoveries'], ['workers', 'Workers'],
   ['shards', 'Shards'], ['checkpoints', 'Checkpoints'], ['classes', 'Classes'], ['logs', 'Logs'], ['events', 'Events'],
 ];
 
@@ -144,7 +145,7 @@ function training({ job, history, curves, images, interruptions, wentOn }, worke
     h('nav', { class: 'sections', 'aria-label': 'Sections of this page' }, SECTIONS.filter(([to]) => !isAbsent[to]).map(([to, name]) => h('a', { href: `#${to}` }, name))),
     h('section', { id: 'curves', class: 'panel', 'aria-label': 'Curves' }, curves.view(history?.generations ?? [])),
     imagesPanel,
-    h('div', { class: 'columns' }, h('div', null, goodputPanel(job), ledgerPanel(history, job.job)), recoveryPanel(job, interruptions, wentOn)),
+    h('div', { class: 'columns' }, h('div', null, job.time ? timePanel(job.time) : goodputPanel(job), ledgerPanel(history, job.job)), recoveryPanel(job, interruptions, wentOn)),
     workersPanel(job, workerList),
     barred(job),
     h('div', { class: 'columns' }, shardsPanel(job), checkpointsPanel(job)),
@@ -175,7 +176,8 @@ function summary(job) {
     ...results.slice(0, 2).map(({ name, test }) => [`Test ${name}`, metric(name, test), best ? `best epoch: ${metric(name, metricOf(best, name))}` : 'latest evaluation']),
     Number.isFinite(first?.validation) && [`Validation ${first.name}`, metric(first.name, first.validation), 'latest evaluation'],
     ['Samples/s', number(shownState(job) === 'training' ? known?.images_per_second : null), 'across all workers'],
-    ['Goodput', percent(goodput?.share), goodput && `of ${duration(1_000 * goodput.wall_seconds)}`],
+    job.time && ['Productive', percent(job.time.whole_job.productive_share), `of ${duration(1_000 * job.time.whole_job.seconds)}`],
+    !job.time && ['Goodput', percent(goodput?.share), goodput && `of ${duration(1_000 * goodput.wall_seconds)}`],
     ['Workers', isOver(job) ? number(wanted) : `${members} of ${wanted}`, `generation ${number(job.generation)}`],
     capacity && ['Capacity', percent(capacity.speed, 0), `${percent(capacity.speed_after_loss, 0)} if a worker is lost`],
     capacity?.spares_wanted > 0 && ['Spares', `${capacity.spares_ready} of ${capacity.spares_wanted}`, 'ready to take over'],

@@ -6,10 +6,12 @@ import { watch } from '../../api/live.js';
 import { panel } from '../../parts/panel.js';
 import { table } from '../../parts/table.js';
 import { h } from '../../view/draw.js';
+import { causeLabel } from '../../view/lost_time.js';
 import { UNKNOWN, number, percent } from '../../view/words.js';
 
 /**
- * @typedef {{user: ?string, job: ?string, slot_hours: number, gpu_utilization: ?number}} Entry
+ * @typedef {{user: ?string, job: ?string, slot_hours: number, gpu_utilization: ?number,
+ *   lost_slot_hours?: Record<string, number>}} Entry
  * @typedef {{users: Entry[], jobs: Entry[]}} History
  * @typedef {{name: string, class: string, cell: (entry: Entry) => unknown}} Column
  */
@@ -26,6 +28,7 @@ const JOB = { name: 'Job', class: 'cell-main', cell: ({ job }) => name(job ?? 'S
 const COLUMNS = [
   { name: 'User', class: 'cell-main', cell: ({ user }) => name(user ?? UNKNOWN) },
   { name: 'Slot-hours', class: 'cell-number', cell: (entry) => number(entry.slot_hours, 1) },
+  { name: 'Lost', class: 'cell-number', cell: lost },
   { name: 'GPU utilization', class: 'cell-number', cell: (entry) => percent(entry.gpu_utilization, 0) },
 ];
 
@@ -64,6 +67,17 @@ export function watchUsage(signal, refresh) {
 function usagePanel(id, caption, rows, columns) {
   const identity = (/** @type {Entry} */ { user, job }) => JSON.stringify([user, job]);
   return panel({ name: caption, id, beside: null }, table({ caption, rows, identity, columns }));
+}
+
+/**
+ * @param {Entry} entry
+ * @returns {unknown} the lost slot-hours, with their causes as a tooltip
+ */
+function lost(entry) {
+  const causes = Object.entries(entry.lost_slot_hours ?? {}).filter(([, hours]) => hours > 0);
+  if (causes.length === 0) return UNKNOWN;
+  const title = causes.map(([cause, hours]) => `${causeLabel(cause)} ${number(hours, 1)}`).join(', ');
+  return h('span', { title }, number(causes.reduce((sum, [, hours]) => sum + hours, 0), 1));
 }
 
 /**
