@@ -107,7 +107,7 @@ const fn new_target(
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 53] = [
+pub const TARGETS: &[Target] = &[
     new_target(
         "backup",
         "an operator's file; a state that is read can be recovered, and then has one form",

@@ -25,7 +25,7 @@ fn set_up() {
     drop(std::panic::take_hook());
     let variable = |name| std::env::var(name).unwrap_or_default();
     let Some(target) = find_target(&variable("CONVOY_FUZZ_TARGET")) else {
-        for target in &TARGETS {
+        for target in TARGETS {
             convoy_output::print_line(target.name);
         }
         return;

@@ -25,7 +25,7 @@ fn main() -> ExitCode {
 fn dispatch(args: &[&str]) -> Result<()> {
     match args {
         ["list"] => {
-            for target in &TARGETS {
+            for target in TARGETS {
                 print_line(format_args!("{}: {}", target.name, target.property));
             }
             Ok(())
