@@ -10,13 +10,16 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use convoy_common::ids::{Generation, WorkerRef};
+use convoy_engine::EngineError;
 use convoy_replay::losses::{ShardLosses, ShardOutputs, StepLosses, StepValue, Version, file_name};
 use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::StepReport;
 use prost::Message;
 
+use super::group::JoinedGroup;
 use super::load::LoadedJob;
+use super::training::Training;
 
 /// The longest queue of records; enough to outlast a disk that is busy with a checkpoint.
 const MAX_QUEUED_STEPS: usize = 256;
@@ -24,6 +27,9 @@ const MAX_QUEUED_STEPS: usize = 256;
 const MAX_QUEUED_LOGITS: u64 = 16 << 20;
 /// How long an exiting worker waits for pending writes.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The first three ranks record each step's mean loss even if they have no per-sample losses, so
+/// that the record survives the loss of any two workers.
+const STEP_LOSS_WRITERS: u32 = 3;
 
 pub(super) struct StepRecord {
     pub(super) tag: ReduceTag,
@@ -38,6 +44,28 @@ pub(super) struct LossFile {
     /// Closes when the thread ends.
     running: mpsc::Receiver<()>,
     has_dropped: bool,
+}
+
+impl Training {
+    pub(super) fn record_losses(
+        &mut self,
+        tag: ReduceTag,
+        report: StepReport,
+        values: NamedValues,
+        group: &JoinedGroup,
+    ) -> Result<(), EngineError> {
+        let shards = self.loaded.engine.take_shard_outputs()?;
+        if !shards.is_empty() || group.ring.rank().0 < STEP_LOSS_WRITERS {
+            self.loss_file.append(StepRecord {
+                tag,
+                report,
+                learning_rate: self.loaded.engine.learning_rate(),
+                shards,
+                values,
+            });
+        }
+        Ok(())
+    }
 }
 
 impl LossFile {

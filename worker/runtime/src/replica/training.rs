@@ -17,7 +17,6 @@ use convoy_engine::{Comparison, EngineError, GroupVersion, StepRequest};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_step::activity;
 use convoy_step::counts::CheckpointStatus;
-use convoy_step::logged_values::NamedValues;
 use convoy_step::pauses::{self, with_full_timeout};
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::StepReport;
@@ -30,16 +29,12 @@ use super::data_waits::DataWaits;
 use super::group::{JoinError, JoinedGroup};
 use super::liveness::Liveness;
 use super::load::LoadedJob;
-use super::loss_file::{LossFile, StepRecord};
+use super::loss_file::LossFile;
 use super::next_group::{GroupBuilder, PreparedSwitch};
 use super::progress::{CompletedWork, Progress};
 use super::step_waits::StepNotes;
 use super::stopwatch::Stopwatch;
 use super::{Event, EventSender};
-
-/// The first three ranks record each step's mean loss even if they have no per-sample losses, so
-/// that the record survives the loss of any two workers.
-const STEP_LOSS_WRITERS: u32 = 3;
 
 /// Why training ended before the job did.
 #[derive(Debug, thiserror::Error)]
@@ -295,26 +290,6 @@ impl Training {
         self.compare_members(group, Comparison::Step)?;
         self.check_state(group, sender)?;
         self.compare_step_notes(group, self.switch.is_some(), sender)
-    }
-
-    fn record_losses(
-        &mut self,
-        tag: ReduceTag,
-        report: StepReport,
-        values: NamedValues,
-        group: &JoinedGroup,
-    ) -> Result<(), EngineError> {
-        let shards = self.loaded.engine.take_shard_outputs()?;
-        if !shards.is_empty() || group.ring.rank().0 < STEP_LOSS_WRITERS {
-            self.loss_file.append(StepRecord {
-                tag,
-                report,
-                learning_rate: self.loaded.engine.learning_rate(),
-                shards,
-                values,
-            });
-        }
-        Ok(())
     }
 
     /// Takes the armed switch, which then happens before the next step. All members call this in
