@@ -85,3 +85,12 @@ fn long_watching_does_not_make_a_compiled_optimizer_compile_again() {
     let run = |flag| lab.run(User::Member, &format!("torchrun {flag} watched.py compile"));
     assert_eq!(weights(&run("--watch")), weights(&run("")));
 }
+
+#[test]
+#[ignore = "starts PyTorch"]
+fn long_observer_does_not_deadlock_with_the_garbage_collector() {
+    let Some(lab) = lab_with_script() else { return };
+    lab.write("collecting.py", include_str!("collecting.py"));
+    let output = lab.run(User::Member, "exec --watch python collecting.py");
+    assert!(output.contains("sampled"), "{output}");
+}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import _thread
 import contextlib
 import faulthandler
+import gc
 import json
 import os
 import signal
@@ -90,7 +91,7 @@ class Observer:
 
     def sample(self) -> dict[str, object]:
         step = self.last_step
-        stacks = {thread: format_stack(frame) for thread, frame in sys._current_frames().items()}
+        stacks = format_stacks()
         # The thread of the last step may have ended, or be one of autograd.
         training = stacks.pop(self.training_thread, "") or stacks.pop(self.main_thread, "")
         if self.last_sample != (step.number, training):
@@ -130,6 +131,22 @@ class Observer:
         finally:
             os.close(file)
         os.replace(f"{self.path}.new", f"{self.path}.json")
+
+
+def format_stacks() -> dict[int, str]:
+    """The stack of each thread, by its id."""
+    return {thread: format_stack(frame) for thread, frame in current_frames().items()}
+
+
+def current_frames() -> dict[int, FrameType]:
+    # Before 3.11.9, Python 3.11 can deadlock if it collects garbage in this call (gh-106883).
+    if not (gc.isenabled() and (3, 11) <= sys.version_info < (3, 11, 9)):
+        return sys._current_frames()
+    gc.disable()
+    try:
+        return sys._current_frames()
+    finally:
+        gc.enable()
 
 
 def format_stack(frame: FrameType | None) -> str:
