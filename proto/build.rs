@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "networks.proto",
             "nodes.proto",
             "outputs.proto",
+            "profile.proto",
             "queue.proto",
             "removal.proto",
             "chaos.proto",
@@ -40,6 +41,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".convoy.v1.KeepCopy.in_bucket")
         .boxed(".convoy.v1.SyncBucket.checkpoint")
         .boxed(".convoy.v1.Heartbeat.not_finite")
+        .boxed(".convoy.v1.Heartbeat.recording")
         .boxed(".convoy.v1.ReadLog.losses")
         .boxed(".convoy.v1.ReadLog.outputs")
         .boxed(".convoy.v1.InputOrders.job_files")

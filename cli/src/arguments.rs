@@ -15,6 +15,7 @@ mod machine;
 mod manual_tests;
 mod mistakes;
 mod models;
+mod profile;
 mod queue;
 mod removal;
 mod replay;
@@ -60,6 +61,7 @@ pub(crate) use models::{
     EvaluateArguments, ExportModelArguments, ModelCommand, NetworkArguments, NewArguments,
     PredictArguments, PredictionFormat, ResultFormat,
 };
+pub(crate) use profile::ProfileArguments;
 pub(crate) use queue::{
     LimitArguments, LimitCommand, PriorityArguments, QuotaArguments, QuotaCommand, ScaleArguments,
     SchedulingFlags, UsageArguments, UsageGrouping,
@@ -123,6 +125,8 @@ pub(crate) enum Command {
     Logs(LogsArguments),
     /// Show stack traces of a job's workers and data loaders.
     Stack(JobReportArguments),
+    /// Record a few steps of a running job, and list its costliest lines and operators.
+    Profile(ProfileArguments),
     /// Show events such as worker failures, evaluations and leader elections.
     Events(EventsArguments),
     /// Print a job's training and evaluation metrics, one row per step.

@@ -34,6 +34,7 @@ mod new;
 mod nodes;
 mod pause;
 mod predict;
+mod profile;
 mod ps;
 mod queue;
 mod remove;
@@ -108,6 +109,7 @@ pub(crate) fn dispatch(command: &mut Command) -> anyhow::Result<ExitCode> {
         Command::Evaluate(arguments) => evaluate::evaluate(arguments),
         Command::Logs(arguments) => logs::logs(arguments),
         Command::Stack(arguments) => stack::stack(arguments),
+        Command::Profile(arguments) => profile::profile(arguments),
         Command::Resubmit(arguments) => resubmit::resubmit(arguments),
         Command::Rm(arguments) => remove::rm(arguments),
         Command::Prune(arguments) => remove::prune(arguments),

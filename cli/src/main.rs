@@ -13,6 +13,7 @@ mod job_polling;
 mod loss_files;
 mod metric_rows;
 mod not_found;
+mod operator_table;
 mod output_files;
 mod own_program;
 mod ranking;

@@ -37,6 +37,7 @@ pub mod owner;
 pub mod panics;
 pub mod partition;
 pub mod placeholder;
+pub mod profile;
 pub mod redaction;
 pub mod relay;
 pub mod released_text;

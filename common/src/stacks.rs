@@ -2,6 +2,7 @@
 //! stuck. Identical stacks are grouped for display.
 
 pub mod python;
+pub mod sample;
 #[cfg(test)]
 mod tests;
 

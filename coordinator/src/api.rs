@@ -20,6 +20,7 @@ mod leader_calls;
 mod networks;
 mod nodes;
 mod outputs;
+mod profiles;
 mod queue;
 mod removals;
 mod rotation;
@@ -51,6 +52,7 @@ use convoy_proto::v1::jobs_server::JobsServer;
 use convoy_proto::v1::networks_server::NetworksServer;
 use convoy_proto::v1::nodes_server::NodesServer;
 use convoy_proto::v1::outputs_server::OutputsServer;
+use convoy_proto::v1::profiles_server::ProfilesServer;
 use convoy_proto::v1::queue_server::QueueServer;
 use convoy_proto::v1::removals_server::RemovalsServer;
 use convoy_proto::v1::tunnels_server::TunnelsServer;
@@ -129,26 +131,10 @@ pub(crate) async fn serve(params: ServeParams, shutdown: oneshot::Receiver<()>) 
         webhooks: params.webhooks,
         local_outputs: params.local_outputs,
     };
-    let limit = MAX_MESSAGE_BYTES;
     let incoming = params.acceptor.incoming(params.listener);
     let forwarder = Forwarder::new(api.directory.clone(), api.gate.access().credentials());
     let networks = NetworkStore::new(params.networks_folder);
-    let grpc_routes = Routes::from(Router::new())
-        .add_service(JobsServer::new(api.clone()).max_decoding_message_size(limit))
-        .add_service(QueueServer::new(api.clone()))
-        .add_service(NodesServer::new(api.clone()))
-        .add_service(OutputsServer::new(api.clone()))
-        .add_service(NetworksServer::new(networks))
-        .add_service(AgentsServer::new(api.clone()).max_decoding_message_size(limit))
-        .add_service(WorkersServer::new(api.clone()).max_decoding_message_size(limit))
-        .add_service(AccountsServer::new(api.clone()))
-        .add_service(BackupsServer::new(api.clone()))
-        .add_service(TunnelsServer::new(TunnelService::new(api.clone())))
-        .add_service(RemovalsServer::new(api.clone()))
-        .add_service(ChaosServer::new(api.clone()))
-        .add_service(CoordinatorsServer::new(api.clone()))
-        .add_service(RaftServer::new(params.raft).max_decoding_message_size(MAX_DELIVERY_BYTES))
-        .into_axum_router()
+    let grpc_routes = grpc_services(&api, networks, params.raft)
         // The layer added last runs first, so a call is forwarded to the leader before the local
         // access check. The forwarding middleware authenticates the caller itself.
         .layer(AccessLayer::from(api.gate.clone()))
@@ -172,6 +158,27 @@ pub(crate) async fn serve(params: ServeParams, shutdown: oneshot::Receiver<()>) 
     if let Err(error) = result {
         tracing::error!(%error, "the coordinator's API server stopped with an error");
     }
+}
+
+fn grpc_services(api: &Api, networks: NetworkStore, raft: RaftService) -> Router {
+    let limit = MAX_MESSAGE_BYTES;
+    Routes::from(Router::new())
+        .add_service(JobsServer::new(api.clone()).max_decoding_message_size(limit))
+        .add_service(QueueServer::new(api.clone()))
+        .add_service(NodesServer::new(api.clone()))
+        .add_service(OutputsServer::new(api.clone()))
+        .add_service(ProfilesServer::new(api.clone()))
+        .add_service(NetworksServer::new(networks))
+        .add_service(AgentsServer::new(api.clone()).max_decoding_message_size(limit))
+        .add_service(WorkersServer::new(api.clone()).max_decoding_message_size(limit))
+        .add_service(AccountsServer::new(api.clone()))
+        .add_service(BackupsServer::new(api.clone()))
+        .add_service(TunnelsServer::new(TunnelService::new(api.clone())))
+        .add_service(RemovalsServer::new(api.clone()))
+        .add_service(ChaosServer::new(api.clone()))
+        .add_service(CoordinatorsServer::new(api.clone()))
+        .add_service(RaftServer::new(raft).max_decoding_message_size(MAX_DELIVERY_BYTES))
+        .into_axum_router()
 }
 
 /// The state shared by all handlers.

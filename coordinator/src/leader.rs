@@ -30,6 +30,7 @@ mod members;
 mod peers;
 mod planner;
 mod processes;
+mod profiles;
 mod proposals;
 mod scheduler;
 mod sessions;
@@ -89,6 +90,8 @@ pub(crate) use jobs::{
 };
 use leadership::Leadership;
 pub(crate) use load_reports::{LoadReport, WireLoad, WorkerGpus, WorkerLoad};
+use profiles::Profiles;
+pub(crate) use profiles::{Profile, ProfileRequest, ProfiledWorker, RecordingState, WireRecording};
 use proposals::Proposals;
 use scheduler::SchedulerState;
 use sessions::Sessions;
@@ -120,6 +123,7 @@ pub(crate) struct Leader<L> {
     inputs: Inputs,
     lost_commands: LostCommands,
     usage_reports: UsageReports,
+    profiles: Profiles,
     /// Client requests in flight.
     clients: Clients,
     /// The job views published to watchers.
@@ -240,6 +244,7 @@ impl<L: Log> Leader<L> {
             inputs: Inputs::default(),
             lost_commands: LostCommands::default(),
             usage_reports: UsageReports::default(),
+            profiles: Profiles::default(),
             clients: Clients::default(),
             views: Views::default(),
             newest_event: params.newest_event,

@@ -16,6 +16,7 @@ mod inference;
 mod not_finite;
 mod options;
 mod pixels;
+mod profiles;
 mod python;
 mod pytorch;
 mod rank_counts;

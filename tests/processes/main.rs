@@ -40,6 +40,7 @@ mod node_disks;
 mod not_finite;
 mod numerics;
 mod other_users;
+mod profiles;
 mod python;
 mod recovery;
 mod removal;

@@ -32,6 +32,7 @@ mod networks;
 mod nodes;
 mod outputs;
 mod own_host;
+mod profiles;
 mod queue;
 mod random;
 mod relay;

@@ -19,9 +19,9 @@ pub struct PythonStack {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Frame {
-    text: String,
-    is_job_code: bool,
+pub(super) struct Frame {
+    pub(super) text: String,
+    pub(super) is_job_code: bool,
 }
 
 /// Parses a dump of all threads. `read_line` supplies source lines: it takes a path relative to
@@ -59,7 +59,7 @@ pub fn parse_dump(
 }
 
 /// Parses `  File "/code/train.py", line 7 in loss`.
-fn parse_frame(
+pub(super) fn parse_frame(
     line: &str,
     code_prefix: &str,
     read_line: impl Fn(&str, usize) -> Option<String>,
@@ -101,7 +101,7 @@ fn format_frames(frames: &[Frame]) -> String {
 }
 
 /// Escapes `path` as `faulthandler` does, which prints only ASCII.
-fn escaped(path: &str) -> String {
+pub(super) fn escaped(path: &str) -> String {
     let escape = |character: char| match u32::from(character) {
         0x20..0x7f => character.to_string(),
         code @ ..0x100 => format!("\\x{code:02x}"),

@@ -15,6 +15,7 @@ pub mod lost_time;
 pub mod metrics;
 pub mod not_finite;
 pub mod owner;
+pub mod profile;
 pub mod redirect;
 pub mod scheduling;
 pub mod sources;

@@ -14,6 +14,7 @@ mod logs;
 mod lost_time;
 mod numerics;
 mod outgoing;
+mod profiles;
 mod progress;
 mod recovery;
 mod scheduling;
@@ -31,6 +32,7 @@ pub(super) use incoming::{
 pub(super) use lists::{job_query, jobs, ledger, node, nodes, submitted_spec};
 pub(super) use logs::{parse_query as parse_log_request, part as log_part};
 pub(super) use outgoing::{agent_directive, job_state, job_view, status, worker_directive};
+pub(super) use profiles::{profile, profile_request};
 pub(super) use progress::curve;
 pub(super) use scheduling::{job_change, limits, limits_change, usage, usage_history};
 pub(super) use sizes::truncate_page;

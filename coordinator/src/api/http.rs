@@ -20,6 +20,7 @@ mod jobs;
 mod metrics;
 mod nodes;
 mod problem;
+mod profiles;
 mod queue;
 mod rules;
 
@@ -82,6 +83,9 @@ pub(super) fn routes(api: Api, forwarder: Forwarder) -> Router {
         .routes(routes!(jobs::log))
         .routes(routes!(images::images))
         .routes(routes!(images::image))
+        .routes(routes!(profiles::stacks))
+        .routes(routes!(profiles::profile, profiles::start_profile))
+        .routes(routes!(profiles::trace))
         .routes(routes!(events::job_events))
         .routes(routes!(events::live))
         .routes(routes!(commands::cancel))

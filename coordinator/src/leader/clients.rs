@@ -226,6 +226,8 @@ impl<L: Log> Leader<L> {
                 Some((live, mut cx)) => Ok(live.stack_groups(&mut cx)),
                 None => Err(LeaderError::NoSuchJob { job }),
             }),
+            LiveRequest::StartProfile { request, reply } => reply.send(self.start_profile(request)),
+            LiveRequest::ReadProfile { job, reply } => reply.send(self.read_profile(&job)),
             LiveRequest::InjectFault { node, fault, reply } => {
                 let faults = &mut self.clients.faults;
                 faults.inject(node, fault, reply, &self.cluster, &self.sessions, now);
@@ -237,7 +239,7 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    fn with_latest_view<T>(
+    pub(super) fn with_latest_view<T>(
         &mut self,
         job: JobId,
         extract: impl FnOnce(&watch::Sender<NumberedView>) -> T,

@@ -88,6 +88,10 @@ pub(crate) enum LeaderError {
     },
     #[error("{0}")]
     CleanupFailed(String),
+    #[error("{0}")]
+    ProfileNotStarted(Box<Diagnostic>),
+    #[error("the leader has no profile of job {job}; profiles are lost when the leader changes")]
+    NoProfile { job: JobId },
     #[error("no fault was injected on node {node}: {reason}")]
     FaultNotInjected { node: NodeId, reason: String },
     #[error("the fault was not sent to node {node}: {reason}")]
@@ -166,6 +170,9 @@ impl LeaderError {
         }
         if let Self::KeyTooNew(refusal) = self {
             return Some(refusal.diagnostic());
+        }
+        if let Self::ProfileNotStarted(diagnostic) = self {
+            return Some(Diagnostic::clone(diagnostic));
         }
         let Self::State(rejection) = self else {
             return None;

@@ -258,6 +258,7 @@ pub(crate) struct WorkerHello {
     pub(crate) supports_spares: bool,
     pub(crate) supports_encryption: bool,
     pub(crate) reports_stacks: bool,
+    pub(crate) records_profiles: bool,
     /// The node that the worker's token was issued to. `None` if the worker used the cluster key.
     pub(crate) token_node: Option<NodeId>,
 }
@@ -276,6 +277,7 @@ pub(crate) enum WorkerReport {
     },
     DataWait(String),
     Stacks(Vec<ProcessStack>),
+    Recording(Arc<super::WireRecording>),
     NotFinite(Box<NotFiniteStep>),
     Stopped {
         attempt: Attempt,
@@ -378,4 +380,8 @@ pub(crate) enum WorkerDirective {
         reason: String,
     },
     ReportStacks,
+    RecordProfile {
+        profile: u64,
+        steps: u32,
+    },
 }

@@ -192,6 +192,7 @@ impl<L: Log> Leader<L> {
         self.inputs = Inputs::default();
         self.lost_commands = LostCommands::default();
         self.usage_reports = UsageReports::default();
+        self.profiles = super::Profiles::default();
         self.views = Views::default();
         self.proposals.end_term();
         self.coordinators.end_term();

@@ -295,6 +295,7 @@ impl<L: Log> Leader<L> {
             supports_shortcuts: hello.supports_shortcuts,
             supports_encryption: hello.supports_encryption,
             reports_stacks: hello.reports_stacks,
+            records_profiles: hello.records_profiles,
             build,
             numerics: None,
             has_loaded: false,

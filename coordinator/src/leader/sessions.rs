@@ -112,6 +112,7 @@ pub(super) struct WorkerSession {
     pub(super) supports_spares: bool,
     pub(super) supports_encryption: bool,
     pub(super) reports_stacks: bool,
+    pub(super) records_profiles: bool,
     /// The worker's build version.
     pub(super) build: String,
     /// Identifies the worker's numerical behaviour. Known once it has loaded the job.

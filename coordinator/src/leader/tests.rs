@@ -27,6 +27,7 @@ mod logs;
 mod not_finite;
 mod numerics;
 mod pauses;
+mod profiles;
 mod shortcuts;
 mod slices;
 mod spares;

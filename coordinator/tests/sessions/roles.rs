@@ -30,6 +30,7 @@ const METHODS: [(&str, &str); 10] = [
         VIEWERS,
         "Jobs/Describe Jobs/Watch Jobs/ListJobs Jobs/ListNodes Jobs/JobSpec Jobs/ReadLog Jobs/ReadSlice Jobs/Ledger \
         Jobs/ReadLosses Jobs/Events Jobs/Curve Jobs/Stacks Outputs/FindOutputs Outputs/ReadOutputs \
+        Profiles/StartProfile Profiles/ReadProfile \
         Nodes/DescribeNode Coordinators/Status Accounts/Identify Accounts/IssueToken Probes/Clock Queue/Usage Queue/Limits Queue/UsageHistory",
     ),
     (
@@ -68,6 +69,7 @@ const ROUTES: [(&str, &str); 3] = [
         "GET/metrics GET/v1/cluster GET/v1/events GET/v1/nodes GET/v1/nodes/{node} GET/v1/jobs GET/v1/jobs/{job} \
         GET/v1/jobs/{job}/curve GET/v1/jobs/{job}/history GET/v1/jobs/{job}/spec GET/v1/jobs/{job}/checkpoints \
         GET/v1/jobs/{job}/images GET/v1/jobs/{job}/images/{step} \
+        GET/v1/jobs/{job}/stacks GET/v1/jobs/{job}/profile POST/v1/jobs/{job}/profile GET/v1/jobs/{job}/profile/trace \
         GET/v1/jobs/{job}/logs/{worker} GET/v1/jobs/{job}/events GET/v1/jobs/{job}/live GET/v1/usage GET/v1/usage/history",
     ),
     (

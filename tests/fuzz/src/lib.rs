@@ -27,6 +27,7 @@ mod packages;
 #[expect(dead_code, reason = "the seeds name their codecs")]
 #[path = "../../../cli/datasets/src/tests/layouts/parquet_writer.rs"]
 mod parquet_writer;
+mod profiles;
 mod raw;
 mod replicas;
 mod ring;
@@ -413,6 +414,18 @@ pub const TARGETS: &[Target] = &[
         "what the observer in a watched command reports; its stacks fit into a heartbeat",
         stacks::fuzz_process_report,
         stacks::process_report_seeds,
+    ),
+    new_target(
+        "profiler-trace",
+        "what PyTorch's profiler exports; the costs of its operators are finite",
+        profiles::fuzz_trace,
+        profiles::trace_seeds,
+    ),
+    new_target(
+        "recording",
+        "a worker's part of a profile; whatever it is, what is kept fits into a message",
+        profiles::fuzz_recording,
+        profiles::recording_seeds,
     ),
     new_target(
         "network",

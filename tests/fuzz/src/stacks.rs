@@ -2,6 +2,7 @@
 
 use convoy_common::ids::WorkerId;
 use convoy_common::stacks::python::parse_dump;
+use convoy_common::stacks::sample::{SampledLine, find_line};
 use convoy_common::stacks::{ProcessStack, group};
 use convoy_common::watch::{ProcessReport, WatchedSteps, describe_steps, worker_stacks};
 use convoy_wire::stacks::{heartbeat, parse_process_stacks};
@@ -12,6 +13,9 @@ const MAX_HEARTBEAT_BYTES: usize = 64 << 10;
 
 pub(crate) fn fuzz_stacks(bytes: &[u8]) {
     let dump = String::from_utf8_lossy(bytes);
+    if let SampledLine::Frame(frame) = find_line(&dump, "/code") {
+        assert!(dump.lines().any(|line| line.starts_with(&frame)));
+    }
     let python = parse_dump(&dump, "/code", |file, _| Some(file.to_owned()));
     let stack = ProcessStack {
         is_loader: true,

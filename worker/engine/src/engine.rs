@@ -20,7 +20,7 @@ use convoy_common::stacks::ProcessStack;
 use convoy_data::{Files, Split};
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
-use convoy_replay::protocol::{OperatorCost, PartDigest};
+use convoy_replay::protocol::PartDigest;
 use convoy_step::counts::CheckpointStatus;
 use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::{ReduceTag, Reducer};
@@ -30,7 +30,10 @@ use convoy_step::state::{Accounting, StateCounts};
 use convoy_step::times::StepTimes;
 
 use crate::numerics::NumericsClass;
-use crate::{ClassResult, EngineError, Group, GroupVersion, JobDescription, SharedReduction};
+use crate::{
+    ClassResult, EngineError, Group, GroupVersion, IsWaiting, JobDescription, LineSampler,
+    ProfileDetail, SharedReduction,
+};
 
 /// Makes the engine of a worker process.
 pub trait EngineLoader: Send + Sync {
@@ -54,6 +57,15 @@ pub trait EngineLoader: Send + Sync {
     /// seconds.
     fn stacks(&self, activity: String) -> Vec<ProcessStack> {
         vec![ProcessStack::without_frames(activity)]
+    }
+
+    /// Starts sampling the lines of code that this worker and its other processes execute. `None`
+    /// if the engine executes none of the user's code.
+    fn sample_lines(
+        &self,
+        _is_waiting: IsWaiting,
+    ) -> std::io::Result<Option<Box<dyn LineSampler>>> {
+        Ok(None)
     }
 }
 
@@ -177,16 +189,13 @@ pub trait Engine {
         Err(only_for_scripts())
     }
 
-    /// Starts profiling a script, until [`Engine::finish_profile`] is called.
-    fn start_profile(&mut self) -> Result<(), EngineError> {
-        Err(only_for_scripts())
-    }
+    /// Starts recording operators with PyTorch's profiler, until [`Engine::finish_profile`] is
+    /// called. It changes no result.
+    fn start_profile(&mut self, detail: ProfileDetail) -> Result<(), EngineError>;
 
-    /// Stops profiling, writes the trace to the file `trace`, and returns the cost of each
-    /// operator.
-    fn finish_profile(&mut self, _trace: &Path) -> Result<Vec<OperatorCost>, EngineError> {
-        Err(only_for_scripts())
-    }
+    /// Stops recording, and writes the profiler's trace to the file `trace`. Returns why operators
+    /// are missing from it, if some are. If all are, there is no file.
+    fn finish_profile(&mut self, trace: &Path) -> Result<Option<String>, EngineError>;
 
     /// Describes a sample of the training split.
     fn describe_sample(

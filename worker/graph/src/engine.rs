@@ -1,6 +1,7 @@
 //! Implements [`Engine`] for built-in and exported networks, mostly by forwarding to a [`Trainer`],
 //! which runs their graphs on libtorch.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use convoy_data::{Batch, Pipeline, Split};
 use convoy_engine::numerics::NumericsClass;
 use convoy_engine::{
     ClassResult, CopyBuffers, Engine, EngineError, Group, GroupVersion, IncomingState, JobPlan,
-    Readers, SharedReduction, StepRequest,
+    ProfileDetail, Readers, SharedReduction, StepRequest,
 };
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
@@ -181,6 +182,15 @@ impl Engine for GraphEngine {
             description.file = self.readers.describe_sample(description.index, false).file;
         }
         Ok(inspection)
+    }
+
+    fn start_profile(&mut self, _: ProfileDetail) -> Result<(), EngineError> {
+        convoy_torch::start_profiler(self.trainer.device_type()).map_err(EngineError::fatal)
+    }
+
+    fn finish_profile(&mut self, trace: &Path) -> Result<Option<String>, EngineError> {
+        convoy_torch::finish_profiler(trace).map_err(EngineError::fatal)?;
+        Ok(None)
     }
 
     fn describe_sample(

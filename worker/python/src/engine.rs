@@ -21,11 +21,11 @@ use convoy_data::{Fingerprint, Split};
 use convoy_engine::numerics::NumericsClass;
 use convoy_engine::{
     Comparison, CopyBuffers, Engine, EngineError, Group, GroupVersion, IncomingState, JobPlan,
-    SharedReduction, StepRequest,
+    ProfileDetail, SharedReduction, StepRequest,
 };
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
-use convoy_replay::protocol::{OperatorCost, PartDigest};
+use convoy_replay::protocol::PartDigest;
 use convoy_step::logged_values::{LoggedNames, NamedValues};
 use convoy_step::reduce::{ReduceTag, Reducer, noop_reducer};
 use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
@@ -88,7 +88,7 @@ pub(crate) struct ScriptEngine {
     pub(crate) canary: Option<StateDigest>,
     pub(crate) pending: PendingChecks,
     pub(crate) latest: LatestStep,
-    /// Set while a step is being profiled.
+    /// Set while steps are being profiled.
     pub(crate) profiler: Option<Profiler>,
 }
 
@@ -293,25 +293,20 @@ impl Engine for ScriptEngine {
         if has_ended { Ok(()) } else { result }
     }
 
-    fn start_profile(&mut self) -> Result<(), EngineError> {
-        self.profiler = Some(calls::start_profiler(self.on_gpu)?);
+    fn start_profile(&mut self, detail: ProfileDetail) -> Result<(), EngineError> {
+        let with_shapes = detail == ProfileDetail::Shapes;
+        let profiler = calls::start_profiler(self.on_gpu, self.spec.has_ranks(), with_shapes)?;
+        self.profiler = Some(profiler);
         Ok(())
     }
 
-    fn finish_profile(&mut self, trace: &Path) -> Result<Vec<OperatorCost>, EngineError> {
+    fn finish_profile(&mut self, trace: &Path) -> Result<Option<String>, EngineError> {
         let Some(profiler) = self.profiler.take() else {
             return Err(EngineError::fatal(Diagnostic::bug(
                 "the profiler was not started",
             )));
         };
-        let rows = profiler.finish(trace.as_os_str())?;
-        let cost = |(name, calls, cpu_us, gpu_us)| OperatorCost {
-            name,
-            calls,
-            cpu_us,
-            gpu_us,
-        };
-        Ok(rows.into_iter().map(cost).collect())
+        profiler.finish(trace.as_os_str())
     }
 
     fn describe_sample(

@@ -28,6 +28,7 @@ mod native;
 mod rank_step;
 mod raw_source;
 mod reader_batches;
+mod sampling;
 mod script_batches;
 mod shard_sizes;
 mod slot;

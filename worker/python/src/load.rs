@@ -15,8 +15,8 @@ use convoy_common::stacks::ProcessStack;
 use convoy_data::raw::RawData;
 use convoy_data::{Files, Fingerprint, Split};
 use convoy_engine::{
-    Engine, EngineError, EngineLoader, GroupVersion, JobDescription, JobPlan, ProbesAhead, Readers,
-    data_threads,
+    Engine, EngineError, EngineLoader, GroupVersion, IsWaiting, JobDescription, JobPlan,
+    LineSampler, ProbesAhead, Readers, data_threads,
 };
 use convoy_step::activity;
 use convoy_step::logged_values::LoggedNames;
@@ -92,6 +92,10 @@ impl EngineLoader for ScriptLoader {
 
     fn stacks(&self, activity: String) -> Vec<ProcessStack> {
         stacks::collect(activity)
+    }
+
+    fn sample_lines(&self, is_waiting: IsWaiting) -> std::io::Result<Option<Box<dyn LineSampler>>> {
+        crate::sampling::start(is_waiting).map(Some)
     }
 }
 

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use convoy_common::spec::{JobSpec, PythonSpec};
@@ -21,6 +21,7 @@ use convoy_step::activity;
 use pyo3::prelude::*;
 
 use crate::interface::with_python;
+use crate::sampling::SampleChannel;
 use dump::{Dumper, END};
 
 /// The time that all loaders together have to answer. The leading coordinator waits slightly longer
@@ -34,12 +35,14 @@ const MAX_SOURCE_BYTES: u64 = 4 << 20;
 /// The activity shown for a loader that is not loading a batch.
 const IDLE: &str = "idle";
 
-/// This process's dumper and the folder of the job's code, once loading has begun.
-static WORKER: Mutex<Option<(Dumper, PathBuf)>> = Mutex::new(None);
+/// This process's dumper, once loading has begun.
+static WORKER: Mutex<Option<Dumper>> = Mutex::new(None);
+/// The folder of the job's code. Loaders inherit it.
+static CODE_FOLDER: OnceLock<PathBuf> = OnceLock::new();
 /// A connection to each loader.
 static LOADERS: Mutex<Vec<UnixStream>> = Mutex::new(Vec::new());
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -47,23 +50,28 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) fn install(spec: &JobSpec) -> Result<(), EngineError> {
     let folder = spec.python.as_ref().map(PythonSpec::code_folder);
     let folder = folder.and_then(|folder| std::path::absolute(folder).ok());
-    let folder = folder.unwrap_or_default();
+    CODE_FOLDER.get_or_init(|| folder.unwrap_or_default());
     let dumper = with_python(Dumper::install)?;
-    *locked(&WORKER) = Some((dumper, folder));
+    *locked(&WORKER) = Some(dumper);
     Ok(())
+}
+
+/// Empty before [`install`].
+pub(crate) fn code_folder() -> &'static Path {
+    CODE_FOLDER.get().map_or(Path::new(""), PathBuf::as_path)
 }
 
 /// See [`convoy_engine::EngineLoader::stacks`].
 pub(crate) fn collect(activity: String) -> Vec<ProcessStack> {
     let mut worker = locked(&WORKER);
-    let Some((dumper, folder)) = worker.as_mut() else {
+    let Some(dumper) = worker.as_mut() else {
         return vec![ProcessStack::without_frames(activity)];
     };
     let deadline = Instant::now() + LOADER_TIMEOUT;
     let loaders = locked(&LOADERS);
     // Ask all loaders first, so that they prepare their answers in parallel.
     let requests = Vec::from_iter(loaders.iter().map(ask));
-    let own = parse(&dumper.dump().unwrap_or_default(), folder);
+    let own = parse(&dumper.dump().unwrap_or_default());
     let mut stacks = Vec::new();
     for (loader, request) in loaders.iter().zip(requests) {
         // An answer is one line with the activity, which is empty if the loader is idle, followed
@@ -73,7 +81,7 @@ pub(crate) fn collect(activity: String) -> Vec<ProcessStack> {
         let (activity, dump) = answer.split_once('\n').unwrap_or_default();
         let stack = match activity {
             "" => process_stack(true, IDLE.to_owned(), PythonStack::default()),
-            busy => process_stack(true, busy.to_owned(), parse(dump, folder)),
+            busy => process_stack(true, busy.to_owned(), parse(dump)),
         };
         if !stacks.contains(&stack) {
             stacks.push(stack);
@@ -98,15 +106,15 @@ fn process_stack(is_loader: bool, activity: String, python: PythonStack) -> Proc
     }
 }
 
-fn parse(dump: &str, folder: &Path) -> PythonStack {
-    let read_line = |file: &str, number: usize| {
-        let source = File::open(folder.join(file)).ok()?.take(MAX_SOURCE_BYTES);
-        BufReader::new(source)
-            .lines()
-            .nth(number.checked_sub(1)?)?
-            .ok()
-    };
-    parse_dump(dump, &folder.to_string_lossy(), read_line)
+fn parse(dump: &str) -> PythonStack {
+    parse_dump(dump, &code_folder().to_string_lossy(), read_source_line)
+}
+
+/// `file` is relative to the job's code, and `number` counts from 1.
+pub(crate) fn read_source_line(file: &str, number: usize) -> Option<String> {
+    let source = File::open(code_folder().join(file)).ok()?;
+    let mut lines = BufReader::new(source.take(MAX_SOURCE_BYTES)).lines();
+    lines.nth(number.checked_sub(1)?)?.ok()
 }
 
 /// Asks a loader for its stacks, after discarding any late answer to an earlier request. Never
@@ -129,11 +137,13 @@ fn read_answer(loader: &UnixStream, deadline: Instant) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
-/// The connection over which a worker asks one loader for its stacks. Create it before the fork.
+/// The connections over which a worker asks one loader for its stacks, and for the samples of a
+/// profile. Create it before the fork.
 #[pyclass(frozen)]
 pub(crate) struct StackChannel {
     worker_end: UnixStream,
     loader_end: UnixStream,
+    samples: SampleChannel,
 }
 
 #[pymethods]
@@ -144,6 +154,7 @@ impl StackChannel {
         Ok(Self {
             worker_end,
             loader_end,
+            samples: SampleChannel::new()?,
         })
     }
 
@@ -151,10 +162,11 @@ impl StackChannel {
     fn register(&self, py: Python<'_>) -> PyResult<()> {
         let connection = self.worker_end.try_clone()?;
         py.detach(|| locked(&LOADERS).push(connection));
+        py.detach(|| self.samples.register())?;
         Ok(())
     }
 
-    /// Starts the thread that answers requests. Call in the loader process.
+    /// Starts the threads that answer requests. Call in the loader process.
     fn serve(&self, py: Python<'_>) -> PyResult<()> {
         let mut worker = self.loader_end.try_clone()?;
         let mut dumper = Dumper::install(py)?;
@@ -169,6 +181,7 @@ impl StackChannel {
         };
         let thread = std::thread::Builder::new().name("stacks".to_owned());
         thread.spawn(answer_requests)?;
+        self.samples.serve()?;
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ use crate::replica::{Checkpoint, EvaluationReport, WrittenSlice};
 
 pub(crate) use numerics::{fingerprint, loaded, shard_digest, state_digest};
 pub(crate) use progress::{
-    batch_wait, data_wait, liveness, loading, not_finite, progress, unwritten,
+    batch_wait, data_wait, liveness, loading, not_finite, progress, recording, unwritten,
 };
 
 /// `checkpoints` is this worker's checkpoint root, which may differ from that of other nodes.

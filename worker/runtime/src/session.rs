@@ -145,6 +145,7 @@ fn hello(args: &WorkerConfig, data_address: SocketAddr) -> v1::WorkerHello {
         supports_shortcuts: true,
         supports_encryption: true,
         reports_stacks: true,
+        records_profiles: true,
     }
 }
 
@@ -293,6 +294,7 @@ impl Worker<'_> {
             Instruction::WriteManifest(checkpoint) => self.write_manifest(checkpoint),
             Instruction::DeleteCheckpoint(checkpoint) => self.delete_checkpoint(checkpoint).await,
             Instruction::ReportStacks => self.read_stacks(),
+            Instruction::RecordProfile(request) => self.replica.record_profile(request),
         }
         ControlFlow::Continue(())
     }
@@ -310,6 +312,7 @@ impl Worker<'_> {
             Event::ShardDigest(report) => self.report(convert::shard_digest(&report)).await,
             Event::SliceWritten(written) => self.report(convert::slice_written(written)).await,
             Event::NotFinite(diagnosis) => self.report(convert::not_finite(*diagnosis)).await,
+            Event::Profiled(recording) => self.send(convert::recording(recording)).await,
             Event::ScriptFailed(failure) => {
                 let failure = node_hints::explain(failure);
                 return ControlFlow::Break(ExitReason::ScriptFailed(failure));

@@ -25,6 +25,8 @@ pub enum Instruction<C> {
     DeleteCheckpoint(C),
     /// Report the stacks of the worker and its loaders.
     ReportStacks,
+    /// Record the next steps for a profile.
+    RecordProfile(v1::RecordProfile),
 }
 
 /// Parses a directive. `locate` resolves a manifest to the checkpoint's location on this node.
@@ -38,6 +40,7 @@ pub fn parse_instruction<C, E: From<MalformedMessage>>(
     let input = match directive {
         Directive::Welcome(_) => return Ok(Instruction::Welcome),
         Directive::ReportStacks(_) => return Ok(Instruction::ReportStacks),
+        Directive::RecordProfile(request) => return Ok(Instruction::RecordProfile(request)),
         Directive::Stop(stop) => Input::Stop {
             attempt: parse_attempt(stop.attempt.as_ref())?,
         },

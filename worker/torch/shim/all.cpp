@@ -12,6 +12,7 @@
 #include "fused.cpp"
 #include "normalise.cpp"
 #include "normalise_autograd.cpp"
+#include "profiler.cpp"
 #include "program.cpp"
 #include "recurrent.cpp"
 #include "saving.cpp"

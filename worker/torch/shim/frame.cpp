@@ -3,6 +3,8 @@
 // training and evaluation alike.
 #include "frame.h"
 
+#include <ATen/SequenceNumber.h>
+#include <ATen/record_function.h>
 #include <torch/csrc/autograd/custom_function.h>
 
 #include <map>
@@ -64,6 +66,13 @@ void Frame::prepare(const Call& call) {
 }
 
 void Frame::make(const Call& call) {
+  // These are inactive unless the profiler runs. It sees ATen's operators by itself, but not our
+  // fused kernels. The sequence number connects one of those with its backward pass.
+  at::RecordFunction line(at::RecordScope::USER_SCOPE);
+  if (line.isActive() && !call.label.empty()) line.before(call.label.c_str());
+  at::RecordFunction kernel(at::RecordScope::FUNCTION);
+  const bool is_fused = call.own == Own::Norm || call.own == Own::NormPoolRelu || call.own == Own::Convolve;
+  if (kernel.isActive() && is_fused) kernel.before(call.name.c_str(), static_cast<int64_t>(at::sequence_number::peek()));
   try {
     compute_call(call);
   } catch (const c10::Error& error) {

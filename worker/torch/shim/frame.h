@@ -10,6 +10,8 @@ namespace convoy::program {
 
 struct Call {
   std::string name;
+  // The name of the span around this call in a profile; empty for none.
+  std::string label;
   std::optional<c10::OperatorHandle> op;
   // Calls `op` instead of the dispatcher, if set.
   BoxedCall replacement = nullptr;

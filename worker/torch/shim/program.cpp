@@ -67,6 +67,11 @@ class Program {
     code->calls.push_back(std::move(call));
   }
 
+  void label(const char* text) {
+    TORCH_CHECK(!code->calls.empty(), "there is no call to label");
+    code->calls.back().label = text;
+  }
+
   bool draws() const { return code->draws; }
 
   void recompute(size_t first, size_t end) {
@@ -203,6 +208,10 @@ char* convoy_program_hold(convoy_program* program, size_t input, at::Tensor* ten
 char* convoy_program_call(convoy_program* program, const char* name, const char* overload, const convoy_value* values, size_t count,
                           const size_t* done, size_t done_count) {
   return convoy::guarded([&] { program->add(name, overload, values, count, {done, done + done_count}); });
+}
+
+char* convoy_program_label(convoy_program* program, const char* label) {
+  return convoy::guarded([&] { program->label(label); });
 }
 
 bool convoy_program_draws(const convoy_program* program) { return program->draws(); }

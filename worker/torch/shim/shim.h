@@ -161,6 +161,8 @@ char* convoy_program_hold(convoy_program* program, size_t input, at::Tensor* ten
 // places in `done`.
 char* convoy_program_call(convoy_program* program, const char* name, const char* overload, const convoy_value* values, size_t count,
                           const size_t* done, size_t done_count);
+// Makes the profiler record the latest call inside a span with this name.
+char* convoy_program_label(convoy_program* program, const char* label);
 // Whether any call draws random numbers.
 bool convoy_program_draws(const convoy_program* program);
 // Makes the backward pass recompute the activations of the calls first .. end instead of saving
@@ -185,4 +187,9 @@ char* convoy_program_observe(convoy_program* program);
 char* convoy_program_observations(convoy_program* program, at::Tensor** out);
 // Makes this thread run its backward passes itself, instead of using autograd's per-device threads.
 void convoy_backward_on_this_thread();
+
+// Starts PyTorch's profiler for the calling thread.
+char* convoy_profiler_start(bool on_gpu);
+// Stops it, and writes its trace to the file `trace`.
+char* convoy_profiler_finish(const char* trace);
 }

@@ -154,6 +154,19 @@ impl Program {
         Ok(())
     }
 
+    /// Makes the profiler record the latest call inside a span named `label`.
+    ///
+    /// # Errors
+    /// If there is no call yet.
+    pub fn label_call(&mut self, label: &str) -> Result<(), TorchError> {
+        // The profiler does not escape names in its JSON.
+        let label = label.replace(|c: char| c.is_control() || c == '\\', " ");
+        let label = CString::new(label.replace('"', "'")).unwrap_or_default();
+        // SAFETY: we own the program, and the shim copies the text.
+        let status = unsafe { sys::convoy_program_label(self.raw, label.as_ptr()) };
+        sys::check(OPERATION, status)
+    }
+
     /// Whether any call draws from libtorch's random generator.
     #[must_use]
     pub fn uses_rng(&self) -> bool {

@@ -88,6 +88,8 @@ unsafe extern "C" {
     pub(crate) fn convoy_allow_tf32(allowed: bool) -> *mut c_char;
     pub(crate) fn convoy_wait_for_gpu(ordinal: i8) -> *mut c_char;
     pub(crate) fn convoy_backward_on_this_thread();
+    pub(crate) fn convoy_profiler_start(on_gpu: bool) -> *mut c_char;
+    pub(crate) fn convoy_profiler_finish(trace: *const c_char) -> *mut c_char;
     pub(crate) fn convoy_host_memory(
         like: *mut C_tensor,
         elements: i64,
@@ -176,6 +178,7 @@ unsafe extern "C" {
         last_uses: *const usize,
         last_use_count: usize,
     ) -> *mut c_char;
+    pub(crate) fn convoy_program_label(program: *mut Program, label: *const c_char) -> *mut c_char;
     pub(crate) fn convoy_program_draws(program: *const Program) -> bool;
     pub(crate) fn convoy_program_keep(program: *mut Program, value_index: usize);
     pub(crate) fn convoy_program_take_kept(

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use convoy_cli::display::plain_table;
-use convoy_cli::formatting::{grouped, one_line, percent_roughly};
-use convoy_replay::protocol::OperatorCost;
+use convoy_replay::protocol;
+use convoy_status::OperatorCost;
 use serde::Serialize;
+
+use crate::operator_table::operator_table;
 
 const MAX_LISTED_OPERATORS: usize = 15;
 
@@ -14,48 +15,26 @@ pub(super) struct Profile {
     trace: PathBuf,
     /// Sorted by time, most expensive first.
     operators: Vec<OperatorCost>,
-    #[serde(skip)]
-    on_gpu: bool,
 }
 
 impl Profile {
-    pub(super) fn new(trace: PathBuf, operators: Vec<OperatorCost>) -> Self {
-        let mut profile = Self {
-            trace,
-            on_gpu: operators.iter().any(|operator| operator.gpu_us > 0.0),
-            operators: Vec::new(),
+    pub(super) fn new(trace: PathBuf, operators: Vec<protocol::OperatorCost>) -> Self {
+        let convert = |operator: protocol::OperatorCost| OperatorCost {
+            name: operator.name,
+            calls: operator.calls,
+            cpu_us: operator.cpu_us,
+            gpu_us: operator.gpu_us,
         };
-        let mut operators = operators;
-        operators.sort_by(|a, b| profile.cost_us(b).total_cmp(&profile.cost_us(a)));
-        profile.operators = operators;
-        profile
+        let operators = operators.into_iter().map(convert).collect();
+        Self { trace, operators }
     }
 
     pub(super) fn text(&self) -> String {
-        let total_us: f64 = self.operators.iter().map(|one| self.cost_us(one)).sum();
-        let time = if self.on_gpu { "GPU MS" } else { "CPU MS" };
-        let mut table = plain_table(["OPERATOR", "CALLS", time, "SHARE"]);
-        for operator in self.operators.iter().take(MAX_LISTED_OPERATORS) {
-            let cost_us = self.cost_us(operator);
-            table.add_row([
-                one_line(&operator.name),
-                grouped(operator.calls),
-                format!("{:.3}", cost_us / 1e3),
-                percent_roughly(cost_us / total_us),
-            ]);
-        }
+        let table = operator_table(&self.operators, MAX_LISTED_OPERATORS);
         let trace = self.trace.display();
         format!(
             "most expensive operators by self time, over all data shards\n{table}\n\n\
              trace: {trace}; open it in Perfetto"
         )
-    }
-
-    fn cost_us(&self, operator: &OperatorCost) -> f64 {
-        if self.on_gpu {
-            operator.gpu_us
-        } else {
-            operator.cpu_us
-        }
     }
 }

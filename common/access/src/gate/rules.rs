@@ -56,6 +56,7 @@ pub fn method_policy(path: &str) -> Option<MethodPolicy> {
         | ("Jobs", "ReadSlice" | "ReadLosses" | "Ledger" | "Events" | "Curve" | "Stacks")
         | ("Nodes", "DescribeNode")
         | ("Outputs", "FindOutputs" | "ReadOutputs")
+        | ("Profiles", "StartProfile" | "ReadProfile")
         | ("Queue", "Usage" | "Limits" | "UsageHistory")
         | ("Coordinators", "Status") => (VIEWER, Route::Leader),
         ("Jobs", "Submit" | "Cancel" | "Pause" | "Resume" | "Annotate")

@@ -173,6 +173,7 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
         supports_spares: hello.supports_spares,
         supports_encryption: hello.supports_encryption,
         reports_stacks: hello.reports_stacks,
+        records_profiles: hello.records_profiles,
     })
 }
 
@@ -186,6 +187,8 @@ fn worker_heartbeat(heartbeat: v1::Heartbeat) -> WorkerReport {
         WorkerReport::Stacks(common_wire::stacks::parse_process_stacks(stacks))
     } else if let Some(ms) = heartbeat.batch_wait_ms {
         WorkerReport::BatchWait { ms }
+    } else if let Some(recording) = heartbeat.recording {
+        WorkerReport::Recording(super::profiles::recording(*recording).into())
     } else if heartbeat.is_loading {
         WorkerReport::Loading
     } else if let Some(reason) = heartbeat.data_wait {

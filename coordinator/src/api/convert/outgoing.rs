@@ -156,6 +156,9 @@ pub(in crate::api) fn worker_directive(directive: WorkerDirective) -> v1::Worker
         }
         WorkerDirective::Finish { reason } => ToWorker::Finish(v1::Finish { reason }),
         WorkerDirective::ReportStacks => ToWorker::ReportStacks(v1::ReportStacks {}),
+        WorkerDirective::RecordProfile { profile, steps } => {
+            ToWorker::RecordProfile(v1::RecordProfile { profile, steps })
+        }
     };
     v1::WorkerDirective {
         directive: Some(directive),

@@ -34,6 +34,13 @@ pub(super) fn checked(message: v1::WorkerReport) -> Result<Option<Report>, Statu
     let limit = match &message.report {
         Some(Report::Hello(_)) => MAX_HELLO_BYTES,
         Some(Report::SliceWritten(_)) => MAX_SLICE_BYTES,
+        // Only its recording is used, which is cut to the limits of a profile instead.
+        Some(Report::Heartbeat(v1::Heartbeat {
+            recording: Some(_),
+            not_finite: None,
+            stacks: None,
+            ..
+        })) => MAX_MESSAGE_BYTES,
         Some(Report::Heartbeat(_)) => MAX_HEARTBEAT_BYTES,
         Some(_) | None => return Ok(message.report),
     };

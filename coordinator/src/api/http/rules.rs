@@ -10,6 +10,8 @@ pub(super) fn rule(method: &Method, path: &str) -> Rule {
     let segments: Vec<&str> = path.splitn(6, '/').collect();
     Rule::User(match segments[..] {
         _ if method.is_safe() => Role::Viewer,
+        // A profile changes no result, and shows no more than logs and stack traces do.
+        ["", "v1", "jobs", _, "profile"] => Role::Viewer,
         ["", "v1", "jobs"]
         | [
             "",

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::super::{
     CleanupRequest, EventPage, EventQuery, FolderQuery, JobQuery, LeaderError, ListedNode, LogPart,
-    LogQuery, NumberedView, Page, SliceQuery, SubmittedSpec, WireFault,
+    LogQuery, NumberedView, Page, Profile, ProfileRequest, SliceQuery, SubmittedSpec, WireFault,
 };
 use super::Reply;
 
@@ -108,6 +108,14 @@ pub(crate) enum LiveRequest {
         job: JobId,
         reply: Reply<Option<Vec<StackGroup>>>,
     },
+    StartProfile {
+        request: ProfileRequest,
+        reply: Reply<Profile>,
+    },
+    ReadProfile {
+        job: JobId,
+        reply: Reply<Profile>,
+    },
     /// Injects a fault on a node. The response describes what was done.
     InjectFault {
         node: NodeId,
@@ -165,6 +173,8 @@ impl LiveRequest {
             Self::ReadSlice { reply, .. } => reply.send(Err(error)),
             Self::ReadFolder { reply, .. } => reply.send(Err(error)),
             Self::Stacks { reply, .. } => reply.send(Err(error)),
+            Self::StartProfile { reply, .. } => reply.send(Err(error)),
+            Self::ReadProfile { reply, .. } => reply.send(Err(error)),
             Self::InjectFault { reply, .. } => reply.send(Err(error)),
             Self::Clean { reply, .. } => reply.send(Err(error)),
         }

@@ -23,6 +23,7 @@ use crate::leader::Leader;
 use crate::leader::copies::Copies;
 use crate::leader::inputs::Inputs;
 use crate::leader::leadership::Leadership;
+use crate::leader::profiles::Profiles;
 use crate::leader::proposals::{Proposals, Waiter};
 use crate::leader::sessions::{AgentSession, Sessions};
 use crate::leader::views::Views;
@@ -40,6 +41,7 @@ pub(in crate::leader) struct JobContext<'a> {
     pub(super) sessions: &'a mut Sessions,
     pub(super) copies: &'a mut Copies,
     pub(super) inputs: &'a mut Inputs,
+    pub(super) profiles: &'a mut Profiles,
     pub(super) proposals: &'a mut Proposals,
     pub(super) leadership: &'a mut Leadership,
     pub(super) views: &'a mut Views,
@@ -66,6 +68,7 @@ impl<L: Log> Leader<L> {
             sessions: &mut self.sessions,
             copies: &mut self.copies,
             inputs: &mut self.inputs,
+            profiles: &mut self.profiles,
             proposals: &mut self.proposals,
             leadership: &mut self.leadership,
             views: &mut self.views,

@@ -27,6 +27,7 @@ impl LiveJob {
             WorkerReport::BatchWait { ms } => self.first_batches.record(cx, worker, ms),
             WorkerReport::DataWait(reason) => self.data_waits.record(cx, worker, reason),
             WorkerReport::Stacks(stacks) => self.on_stacks(cx, worker, stacks),
+            WorkerReport::Recording(recording) => cx.profiles.record(worker, recording),
             WorkerReport::NotFinite(step) => on_not_finite(cx, worker, step),
             WorkerReport::Stopped { attempt, state } => {
                 self.on_attempt_response(cx, worker, attempt, |current| {

@@ -132,7 +132,7 @@ impl LiveJob {
     }
 
     /// Sends a directive. A worker that isn't reading its directives loses its session.
-    pub(super) fn send(
+    pub(in crate::leader) fn send(
         &mut self,
         cx: &mut JobContext<'_>,
         worker: &WorkerRef,

@@ -99,7 +99,7 @@ impl Area {
             Self::Commands => "commands scheduler",
             Self::Launch => "client forks growth hosts installed rendezvous runs sweeps",
             Self::Monitoring => "status_api tensorboard traces trackers watching webhooks",
-            Self::Debugging => "not_finite python::edits replay samples",
+            Self::Debugging => "not_finite profiles python::edits replay samples",
             Self::Scripts => "python",
             Self::ScriptChecks => {
                 "mistakes::scripts python::rules python::samplers python::samples \
@@ -113,7 +113,7 @@ impl Area {
             Self::Benchmarks => "benchmarks",
             Self::Gpu => {
                 "allocation built_in_tasks checks faults forks gallery health inference not_finite \
-                 options pixels replay stages startup step submit training varying"
+                 options pixels profiles replay stages startup step submit training varying"
             }
             Self::GpuScripts => {
                 "counts python pytorch rank_counts rank_faults rank_steps sandbox \

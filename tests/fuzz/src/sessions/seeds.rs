@@ -161,6 +161,7 @@ fn hello(worker: usize, worker_ref: Option<v1::WorkerRef>) -> FromWorker {
         supports_shortcuts: true,
         supports_encryption: true,
         reports_stacks: true,
+        records_profiles: true,
         supports_spares: true,
     })
 }
@@ -226,6 +227,7 @@ fn replies_to(worker: usize, directive: ToWorker) -> Vec<FromWorker> {
         ToWorker::Welcome(_)
         | ToWorker::Finish(_)
         | ToWorker::DeleteCheckpoint(_)
+        | ToWorker::RecordProfile(_)
         | ToWorker::ReportStacks(_) => Vec::new(),
     }
 }

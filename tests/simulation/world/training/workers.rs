@@ -105,6 +105,7 @@ impl Worker {
             supports_spares: is_current_release,
             supports_shortcuts: is_current_release,
             supports_encryption: is_current_release,
+            records_profiles: false,
             // Elsewhere they play older workers, whose hangs may end by themselves.
             reports_stacks: plan.hanging_step.is_some()
                 && plan.mutation != Some(Mutation::HangsNeedAWaitingPeer),
@@ -171,7 +172,7 @@ impl World {
         let directive = message.directive.expect("coordinators say something");
         let instruction = parse_instruction(directive, Ok::<_, MalformedMessage>);
         match instruction.expect("coordinators make sense") {
-            Instruction::Welcome => Ok(()),
+            Instruction::Welcome | Instruction::RecordProfile(_) => Ok(()),
             Instruction::ReportStacks => {
                 self.report_stacks(process);
                 Ok(())

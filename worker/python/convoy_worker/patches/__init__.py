@@ -308,6 +308,12 @@ FABRIC_CREATION = Patch(
     ("lightning.fabric.fabric", "lightning_fabric.fabric"),
     ("Fabric.__init__",),
 )
+PROFILER_START = Patch(
+    versions.TORCH,
+    "During a profile, stops Convoy's profiler before the script starts its own, which would fail.",
+    ("torch.autograd.profiler",),
+    ("profile._prepare_trace",),
+)
 FABRIC_DATA_PARALLEL = Patch(
     versions.LIGHTNING,
     "Fabric imports DDP by name, so it has torch's class if it was imported before the script.",

@@ -10,6 +10,7 @@ from typing import Any
 
 import convoy_native
 
+from convoy_worker.diagnostics import profiler
 from convoy_worker.distributed.lockstep import Task
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.ranks.evaluation import run_alone
@@ -56,6 +57,8 @@ class TrainerLoopReplica(Replica):
         if self.is_training and self.validation_start is None:
             self.validation_start = time.perf_counter()
             convoy_native.set_validating()
+            # A validation may call more operators than fit into memory.
+            profiler.stop_early("the script began to validate")
         # The check of a script takes a change of this text for progress.
         self.validation_batches += 1
         convoy_native.set_activity(f"validating (batch {self.validation_batches} of this process)")

@@ -80,7 +80,7 @@ functions! {
         fn create_checks(replica: &Replica) -> Checks;
         fn create_handover(replica: &Replica) -> Handover;
         fn create_trial(checks: &Checks) -> Trial;
-        fn start_profiler(on_gpu: bool) -> Profiler;
+        fn start_profiler(on_gpu: bool, has_ranks: bool, with_shapes: bool) -> Profiler;
         fn wait_for_batch(source: &BatchSource);
     }
     mod "data.datasets" {
@@ -268,7 +268,7 @@ methods! {
     }
 
     impl Profiler as "diagnostics.profiler.Profiler" {
-        fn finish(trace: &OsStr) -> Vec<(String, u64, f64, f64)>;
+        fn finish(trace: &OsStr) -> Option<String>;
     }
 
     impl Trial as "diagnostics.trial.Trial" {

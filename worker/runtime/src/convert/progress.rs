@@ -60,6 +60,14 @@ pub(crate) fn batch_wait(ms: u64) -> WireReport {
     })
 }
 
+/// Sent in a heartbeat, like [`unwritten`]: the leader may have changed since it asked.
+pub(crate) fn recording(recording: Box<v1::Recording>) -> WireReport {
+    WireReport::Heartbeat(v1::Heartbeat {
+        recording: Some(recording),
+        ..Default::default()
+    })
+}
+
 pub(crate) fn data_wait(reason: String) -> WireReport {
     WireReport::Heartbeat(v1::Heartbeat {
         data_wait: Some(reason),

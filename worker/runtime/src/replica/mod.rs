@@ -30,6 +30,7 @@ mod load;
 mod loss_file;
 mod next_group;
 mod planned_pause;
+mod profiling;
 mod progress;
 pub(crate) mod replay;
 mod restore;
@@ -59,6 +60,7 @@ use convoy_data::Fingerprint;
 use convoy_engine::numerics::NumericsClass;
 use convoy_engine::{ClassResult, EngineError, EngineLoader};
 use convoy_membership::Input;
+use convoy_proto::v1;
 use tokio::sync::{mpsc, watch};
 
 use background::Background;
@@ -71,6 +73,7 @@ pub(crate) use liveness::{Liveness, LivenessSample};
 use load::LoadedJob;
 use next_group::GroupBuilder;
 pub(crate) use next_group::SwitchPlan;
+use profiling::{ProfileRequests, Profiler};
 pub(crate) use progress::Progress;
 pub(crate) use restore::Checkpoint;
 
@@ -128,6 +131,8 @@ pub(crate) enum Event {
     /// The diagnosis of a NaN or infinity, from a worker that computed one of the failing data
     /// shards.
     NotFinite(Box<convoy_replay::diagnosis::Diagnosis>),
+    /// The recording for a profile.
+    Profiled(Box<v1::Recording>),
     /// A fatal error.
     Failed(Diagnostic),
     /// The user's code failed or broke a rule.
@@ -181,6 +186,7 @@ pub(crate) struct Replica {
     thread: Option<JoinHandle<()>>,
     builder: Arc<GroupBuilder>,
     events: WeakEventQueue,
+    profile_requests: ProfileRequests,
 }
 
 /// What the thread sends and publishes.
@@ -230,14 +236,17 @@ impl Replica {
             thread: None,
             builder: Arc::new(GroupBuilder::new(listener, folder_detector, gpus)),
             events: sender.events().downgrade(),
+            profile_requests: ProfileRequests::default(),
         };
         let (builder, thread_liveness) = (Arc::clone(&replica.builder), Arc::clone(&liveness));
+        let profiler = Profiler::new(replica.profile_requests.clone(), Arc::clone(&loader));
         let runner = Arc::clone(&loader);
         let body = move || {
             report_panic(&sender, || {
                 match LoadedJob::load(spec, &files, me, &*loader) {
                     Ok(loaded) => {
-                        let training = training::Training::new(loaded, builder, thread_liveness);
+                        let training =
+                            training::Training::new(loaded, builder, thread_liveness, profiler);
                         run(training, command_receiver, &sender);
                     }
                     Err(error) => sender.send(error.into()),
@@ -285,6 +294,11 @@ impl Replica {
     /// all members have armed it.
     pub(crate) fn arm_switch(&self, attempt: Attempt, generation: Generation) {
         self.builder.arm(attempt, generation);
+    }
+
+    /// Has the next steps recorded. The recording arrives as an event.
+    pub(crate) fn record_profile(&self, request: v1::RecordProfile) {
+        *self.profile_requests.slot() = Some(request);
     }
 
     /// Stops the thread and joins it. Abort the group first, or the thread keeps training.
@@ -346,6 +360,7 @@ fn run(
             } => training.follow(attempt, generation, sender),
         };
         sender.send(event);
+        training.interrupt_profile(sender);
     }
     training.curves.finish();
     training.loss_file.finish();

@@ -13,13 +13,13 @@ use convoy_common::metrics::Metric;
 use convoy_common::order::mix;
 use convoy_common::spec::JobSpec;
 use convoy_data::{Files, Split};
-use convoy_engine::{EngineError, EngineLoader, Group, GroupVersion, StepRequest};
+use convoy_engine::{EngineError, EngineLoader, Group, GroupVersion, ProfileDetail, StepRequest};
 use convoy_inputs::Progress;
 use convoy_membership::Agenda;
 use convoy_replay::diagnosis::Diagnosis;
 use convoy_replay::inspection::{InspectionRequest, layer_sizes};
 use convoy_replay::protocol::{
-    self, METRIC_PREFIX, PartDigest, Reply, Request, StateComparison, StepInspection,
+    self, METRIC_PREFIX, OperatorCost, PartDigest, Reply, Request, StateComparison, StepInspection,
 };
 use convoy_step::reduce::{ReduceError, ReduceTag, Reducer};
 use convoy_step::slice_copy::SliceCopy;
@@ -98,6 +98,13 @@ impl Replay {
         }
     }
 
+    fn finish_profile(&mut self, trace: &Path) -> anyhow::Result<Vec<OperatorCost>> {
+        if let Some(limitation) = self.loaded.engine.finish_profile(trace)? {
+            ensure!(trace.exists(), limitation);
+        }
+        Ok(super::profiling::read_trace(trace)?.operators)
+    }
+
     /// Returns the last reply to `request`, and passes earlier ones to `send`.
     pub(crate) fn answer(
         &mut self,
@@ -130,12 +137,10 @@ impl Replay {
             }
             Request::StartProfile => {
                 self.enter_step()?;
-                self.loaded.engine.start_profile()?;
+                self.loaded.engine.start_profile(ProfileDetail::Shapes)?;
                 Reply::Done
             }
-            Request::FinishProfile { trace } => {
-                Reply::Profiled(self.loaded.engine.finish_profile(&trace)?)
-            }
+            Request::FinishProfile { trace } => Reply::Profiled(self.finish_profile(&trace)?),
             Request::Describe {
                 samples,
                 with_pictures,

@@ -30,10 +30,10 @@ impl Training {
     }
 
     /// Records the latest step for the search for stragglers. A step with a validation is left out,
-    /// since the members' shares of that may differ.
+    /// since the members' shares of that may differ, and so is one that a profile slows down.
     pub(super) fn record_speed(&self, shards: usize, has_cache_grown: bool) {
         let engine = &self.loaded.engine;
-        if engine.validation_time().is_some() {
+        if engine.validation_time().is_some() || self.profiler.is_recording() {
             return;
         }
         self.liveness

@@ -31,6 +31,7 @@ use super::liveness::Liveness;
 use super::load::LoadedJob;
 use super::loss_file::LossFile;
 use super::next_group::{GroupBuilder, PreparedSwitch};
+use super::profiling::Profiler;
 use super::progress::{CompletedWork, Progress};
 use super::step_waits::StepNotes;
 use super::stopwatch::Stopwatch;
@@ -96,6 +97,7 @@ pub(super) struct Training {
     pub(super) curves: CurveWriter,
     pub(super) loss_file: LossFile,
     pub(super) data_waits: DataWaits,
+    pub(super) profiler: Profiler,
     /// The data shards whose batches the engine is loading.
     prefetched_shards: Option<Vec<ShardIndex>>,
     /// Set once all members have armed the switch, which then happens before the next step.
@@ -107,6 +109,7 @@ impl Training {
         loaded: LoadedJob,
         builder: Arc<GroupBuilder>,
         liveness: Arc<Liveness>,
+        profiler: Profiler,
     ) -> Self {
         let checkpoints = CheckpointWriter::new(&loaded);
         let checkpoint_timer = CheckpointTimer::for_this_launch(&loaded.spec.checkpoints);
@@ -131,6 +134,7 @@ impl Training {
             curves,
             loss_file,
             data_waits: DataWaits::default(),
+            profiler,
             prefetched_shards: None,
             switch: None,
         }
@@ -205,6 +209,7 @@ impl Training {
             let task = self.next_task(successor, group);
             self.allow_postponing(task, group);
             self.liveness.start_task(self.agenda.position());
+            self.profile_before(task, sender);
             let timed = pauses::Task::start(self.work_of(task));
             match task {
                 WorkerTask::Step { epoch } if pause.is_reached(epoch) => {

@@ -6,6 +6,7 @@ use std::sync::PoisonError;
 
 use convoy_common::order::mix;
 use convoy_network::{AUXILIARY, BackboneSplit, Computation, NetworkDescription};
+use convoy_replay::profile::LINE_PREFIX;
 use convoy_torch::{Program, TorchError};
 use tch::{TchError, Tensor};
 
@@ -41,6 +42,7 @@ impl Graph {
                 program.bind(index, tensor, is_buffer)?;
             }
         }
+        let mut source_lines = computation.source_lines.iter();
         for (call, last_uses) in computation.calls.iter().zip(computation.last_uses()) {
             let operator = match call.operator.as_str() {
                 // This call is only a marker.
@@ -48,6 +50,9 @@ impl Graph {
                 operator => operator,
             };
             program.push_call(operator, &call.values, &last_uses)?;
+            if let Some(Some(line)) = source_lines.next() {
+                program.label_call(&format!("{LINE_PREFIX}{line}"))?;
+            }
         }
         if let Some(value_index) = computation.sample_losses {
             program.keep(value_index);

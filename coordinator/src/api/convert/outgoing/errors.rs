@@ -39,6 +39,7 @@ fn plain_status(error: &LeaderError) -> Status {
             Redirect { leader }.undecided_status()
         }
         LeaderError::NoSuchJob { .. }
+        | LeaderError::NoProfile { .. }
         | LeaderError::State(Rejection::UnknownJob { .. } | Rejection::UnknownNode { .. }) => {
             Status::not_found(text)
         }
@@ -67,6 +68,7 @@ fn plain_status(error: &LeaderError) -> Status {
         | LeaderError::NodeUnreachable { .. }
         | LeaderError::FaultNotInjected { .. }
         | LeaderError::CleanupFailed(_)
+        | LeaderError::ProfileNotStarted(_)
         | LeaderError::NoLog { .. }
         | LeaderError::NoLosses { .. }
         | LeaderError::NoOutputs { .. }

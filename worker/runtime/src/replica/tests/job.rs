@@ -482,6 +482,7 @@ impl Worker {
             Event::StateDigest(held) => self.states.push(held),
             Event::ShardDigest(computed) => self.computed.push(computed),
             Event::NotFinite(diagnosis) => panic!("{diagnosis}"),
+            Event::Profiled(_) => panic!("no profile was requested"),
             Event::Membership(Input::Entered {
                 generation, start, ..
             }) => self.entered.push((generation, start)),

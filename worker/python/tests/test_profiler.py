@@ -1,0 +1,62 @@
+"""Convoy's profiler records operators, and never gets in the way of the script's own."""
+
+import json
+import sys
+import threading
+from pathlib import Path
+
+import torch
+from convoy_worker.diagnostics import profiler
+from convoy_worker.diagnostics.profiler import Profiler
+
+
+def start(has_ranks: bool = False) -> Profiler:
+    return Profiler(on_gpu=False, has_ranks=has_ranks, with_shapes=False)
+
+
+def operators(trace: Path) -> set[str]:
+    return {event["name"] for event in json.loads(trace.read_text())["traceEvents"]}
+
+
+def test_profile_imports_nothing_of_torch_and_draws_no_random_numbers(tmp_path):
+    modules, generator = set(sys.modules), torch.get_rng_state()
+    recording = start()
+    torch.ones(2).tanh()
+    assert recording.finish(str(tmp_path / "trace.json")) is None
+    assert "aten::tanh" in operators(tmp_path / "trace.json")
+    assert not [name for name in set(sys.modules) - modules if name.startswith("torch._dynamo")]
+    assert torch.equal(torch.get_rng_state(), generator)
+
+
+def test_script_that_starts_its_own_profiler_takes_over(tmp_path):
+    recording = start()
+    torch.ones(2).tanh()
+    with torch.autograd.profiler.profile(use_kineto=True) as own:
+        torch.ones(2).sigmoid()
+    assert "later operators" in recording.finish(str(tmp_path / "trace.json"))
+    assert "aten::sigmoid" in {event.name for event in own.function_events}
+    assert operators(tmp_path / "trace.json") & {"aten::tanh", "aten::sigmoid"} == {"aten::tanh"}
+
+
+def test_profiler_of_the_script_that_warms_up_is_left_alone(tmp_path):
+    own = torch.autograd.profiler.profile(use_kineto=True)
+    own._prepare_trace()
+    assert "no operators" in start().finish(str(tmp_path / "trace.json"))
+    own._start_trace()
+    torch.ones(2).sigmoid()
+    own.__exit__(None, None, None)
+    assert "aten::sigmoid" in {event.name for event in own.function_events}
+    assert start().finish(str(tmp_path / "trace.json")) is None
+
+
+def test_rank_may_stop_the_recording_from_its_own_thread(tmp_path):
+    recording = start(has_ranks=True)
+    torch.ones(2).tanh()
+    rank = threading.Thread(target=profiler.stop_early, args=("the script began to validate",))
+    rank.start()
+    rank.join()
+    torch.ones(2).sigmoid()
+    was_stopped = recording.finish(str(tmp_path / "trace.json")) is not None
+    assert was_stopped or torch.__version__ < "2.9"
+    assert "aten::tanh" in operators(tmp_path / "trace.json")
+    assert ("aten::sigmoid" in operators(tmp_path / "trace.json")) != was_stopped

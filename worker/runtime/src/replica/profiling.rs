@@ -1,0 +1,201 @@
+//! Records a few steps for `convoy profile`. Only starting and stopping the profilers happens on
+//! the training thread; another thread sums up what they have recorded.
+//!
+//! **Invariant:** no error here ends training. It becomes a note on the recording.
+//! **Invariant:** the delay that a profile causes looks like neither a hang nor a slow worker.
+
+mod summary;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use convoy_common::profile::{MAX_SECONDS, MAX_STEPS};
+use convoy_engine::{EngineLoader, LineSampler, ProfileDetail};
+use convoy_membership::WorkerTask;
+use convoy_proto::v1;
+use convoy_replay::profile::Span;
+use convoy_step::times::StepTimes;
+use tempfile::TempDir;
+
+use super::training::Training;
+use super::{Event, EventSender};
+
+pub(super) use summary::read_trace;
+
+const MAX_DURATION: Duration = Duration::from_secs(MAX_SECONDS);
+/// How long starting or stopping the profilers may take before the step timeout begins to run.
+const PROFILER_GRACE: Duration = Duration::from_secs(300);
+/// The name of the operators' trace in its temporary folder.
+const TRACE_FILE: &str = "trace.json";
+
+/// Passes a request from the session to the training thread. A newer one replaces it.
+#[derive(Clone, Default)]
+pub(super) struct ProfileRequests(Arc<Mutex<Option<v1::RecordProfile>>>);
+
+impl ProfileRequests {
+    pub(super) fn slot(&self) -> MutexGuard<'_, Option<v1::RecordProfile>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) struct Profiler {
+    requests: ProfileRequests,
+    loader: Arc<dyn EngineLoader>,
+    active: Option<ActiveProfile>,
+}
+
+struct ActiveProfile {
+    request: v1::RecordProfile,
+    /// Counted from 1.
+    first_step: u64,
+    start: Instant,
+    start_unix_ns: u64,
+    /// When the current step or checkpoint began.
+    task_start: Instant,
+    steps: Vec<Span>,
+    times: StepTimes,
+    sampler: Option<Box<dyn LineSampler>>,
+    /// The folder for [`TRACE_FILE`]; `None` if operators are not recorded.
+    folder: Option<TempDir>,
+    notes: Vec<String>,
+}
+
+impl Profiler {
+    pub(super) fn new(requests: ProfileRequests, loader: Arc<dyn EngineLoader>) -> Self {
+        Self {
+            requests,
+            loader,
+            active: None,
+        }
+    }
+
+    pub(super) fn is_recording(&self) -> bool {
+        self.active.is_some()
+    }
+}
+
+impl Training {
+    /// Call before each task. Starts a requested profile before a step, and ends one before
+    /// anything but a step or a checkpoint: an evaluation may call too many operators to record.
+    pub(super) fn profile_before(&mut self, task: WorkerTask, sender: &EventSender) {
+        self.add_completed_step(sender);
+        match task {
+            WorkerTask::Step { .. } if !self.profiler.is_recording() => {
+                let request = self.profiler.requests.slot().take();
+                if let Some(request) = request {
+                    self.start_profile(request);
+                }
+            }
+            WorkerTask::Step { .. } | WorkerTask::Save(_) => {}
+            WorkerTask::Evaluate { .. } => self.end_profile(Some("the epoch ended"), sender),
+            WorkerTask::Switch | WorkerTask::Done => self.interrupt_profile(sender),
+        }
+    }
+
+    /// Adds the latest task to the profile if it was a step, and ends a profile that is complete.
+    fn add_completed_step(&mut self, sender: &EventSender) {
+        let Some(active) = &mut self.profiler.active else {
+            return;
+        };
+        let task_start = std::mem::replace(&mut active.task_start, Instant::now());
+        let step = self.agenda.position().step.0;
+        if step < active.first_step + active.steps.len() as u64 {
+            return;
+        }
+        let offset = task_start.duration_since(active.start);
+        active.steps.push(Span {
+            name: format!("step {step}"),
+            start_unix_ns: active.start_unix_ns + offset.as_nanos() as u64,
+            duration_ns: active.task_start.duration_since(task_start).as_nanos() as u64,
+        });
+        active.times += self.loaded.engine.times();
+        if active.steps.len() >= active.request.steps.min(MAX_STEPS) as usize {
+            self.end_profile(None, sender);
+        } else if active.start.elapsed() >= MAX_DURATION {
+            self.end_profile(Some(&format!("{MAX_SECONDS} s had passed")), sender);
+        }
+    }
+
+    /// Ends the profile, if there is one, because this worker's group has ended.
+    pub(super) fn interrupt_profile(&mut self, sender: &EventSender) {
+        self.end_profile(Some("the job stopped or its workers changed"), sender);
+    }
+
+    fn start_profile(&mut self, request: v1::RecordProfile) {
+        tracing::info!(steps = request.steps, "recording a profile");
+        self.liveness.allow_delay(PROFILER_GRACE);
+        let mut notes = Vec::new();
+        let folder = self.start_operators().inspect_err(|error| {
+            notes.push(format!("no operators were recorded: {error:#}"));
+        });
+        let liveness = Arc::clone(&self.liveness);
+        let is_waiting = Box::new(move || liveness.is_waiting());
+        let sampler = self.profiler.loader.sample_lines(is_waiting);
+        let sampler = sampler.unwrap_or_else(|error| {
+            notes.push(format!("no lines were sampled: {error}"));
+            None
+        });
+        // The profilers slow the steps down.
+        self.liveness.allow_delay(MAX_DURATION);
+        let unix_time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        let start = Instant::now();
+        self.profiler.active = Some(ActiveProfile {
+            request,
+            first_step: self.agenda.position().step.0 + 1,
+            start,
+            start_unix_ns: unix_time.unwrap_or_default().as_nanos() as u64,
+            task_start: start,
+            steps: Vec::new(),
+            times: StepTimes::default(),
+            sampler,
+            folder: folder.ok(),
+            notes,
+        });
+    }
+
+    /// Returns the folder for the trace.
+    fn start_operators(&mut self) -> anyhow::Result<TempDir> {
+        let folder = TempDir::with_prefix("convoy-profile-")?;
+        self.loaded.engine.start_profile(ProfileDetail::Times)?;
+        Ok(folder)
+    }
+
+    /// `early_reason` says why the profile has fewer steps than were requested.
+    fn end_profile(&mut self, early_reason: Option<&str>, sender: &EventSender) {
+        let Some(mut profile) = self.profiler.active.take() else {
+            return;
+        };
+        let duration = profile.start.elapsed();
+        self.liveness.allow_delay(PROFILER_GRACE);
+        if let Some(sampler) = &mut profile.sampler {
+            sampler.stop();
+        }
+        if let Some(reason) = early_reason {
+            let (recorded, requested) = (profile.steps.len(), profile.request.steps);
+            let note = format!("{recorded} of {requested} steps were recorded, because {reason}");
+            profile.notes.push(note);
+        }
+        if let Some(folder) = profile.folder.take() {
+            let trace = folder.path().join(TRACE_FILE);
+            let limitation = match self.loaded.engine.finish_profile(&trace) {
+                Ok(limitation) => limitation,
+                Err(error) => Some(format!("no operators were recorded: {error}")),
+            };
+            // A missing trace needs only one note.
+            if limitation.is_none() || trace.exists() {
+                profile.folder = Some(folder);
+            }
+            profile.notes.extend(limitation);
+        }
+        self.liveness.allow_delay(Duration::ZERO);
+        let events = sender.events();
+        let summarize = move || {
+            let recording = summary::summarize(profile, duration);
+            events.send(Event::Profiled(Box::new(recording)));
+        };
+        let builder = std::thread::Builder::new().name("profile".to_owned());
+        if let Err(error) = builder.spawn(summarize) {
+            tracing::warn!(%error, "cannot start the thread that sums up a profile");
+        }
+    }
+}
