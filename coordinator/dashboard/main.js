@@ -78,7 +78,7 @@ document.addEventListener('click', (event) => {
   const anchor = event.target.closest?.('a[href]');
   const path = anchor && toPath(anchor.getAttribute('href'));
   const isPlain = event.button === 0 && !event.ctrlKey && !event.metaKey && !event.shiftKey && !event.altKey;
-  if (!path || !isPlain || event.defaultPrevented || anchor.target) return;
+  if (!path || !isPlain || event.defaultPrevented || anchor.target || anchor.download) return;
   event.preventDefault();
   go(path);
 });

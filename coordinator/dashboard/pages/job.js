@@ -15,6 +15,7 @@ import { classesPanel } from './job/classes.js';
 import { ledgerPanel } from './job/ledger.js';
 import { makeLogs } from './job/logs.js';
 import { timePanel } from './job/lost_time.js';
+import { makeProfile } from './job/profile.js';
 import { reasonBlock } from './job/reason.js';
 import { shardsPanel } from './job/shards.js';
 import { followJob } from './job/source.js';
@@ -26,7 +27,7 @@ const MAX_NOT_FINITE_SHOWN = 2;
 
 const SECTIONS = [
   ['curves', 'Curves'], ['images', 'Images'], ['goodput', 'Time'], ['generations', 'Generations'], ['recoveries', 'Recoveries'], ['workers', 'Workers'],
-  ['shards', 'Shards'], ['checkpoints', 'Checkpoints'], ['classes', 'Classes'], ['logs', 'Logs'], ['events', 'Events'],
+  ['shards', 'Shards'], ['checkpoints', 'Checkpoints'], ['classes', 'Classes'], ['profile', 'Profile'], ['logs', 'Logs'], ['events', 'Events'],
 ];
 
 /**
@@ -41,6 +42,7 @@ export function jobPage({ id, section, signal, refresh }) {
   const path = `/v1/jobs/${encodeURIComponent(id)}`;
   const known = followJob({ id, path, signal, changed: refresh });
   const logs = makeLogs({ path, jobNow: () => known.job, signal, refresh });
+  const profile = makeProfile({ path, signal, refresh });
   const eventsPart = remembering();
   let spec = null;
   /** The question that is asked before the job is cancelled or paused. */
@@ -105,6 +107,7 @@ export function jobPage({ id, section, signal, refresh }) {
         notFinite(job.not_finite_steps ?? []),
         job.skipped_samples && skippedSamples(job.skipped_samples),
         hasTrained ? training(known, workerList) : workersPanel(job, workerList),
+        (hasTrained || job.command?.watched) && profile.view(job),
         logs.view(job),
         eventsPart([happened.refused, happened.events?.at(-1)?.number, happened.events?.length], () =>
           eventsPanel(happened, { of: 'job', none: 'The events of this job have expired.' })),
