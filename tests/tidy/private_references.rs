@@ -6,7 +6,7 @@ use crate::tree::{File, Finding};
 const LOCAL_FOLDERS: [&str; 5] = ["Users", "builds", "home", "root", "work"];
 
 /// The public hosts that files may mention.
-const PUBLIC_HOSTS: [&str; 24] = [
+const PUBLIC_HOSTS: [&str; 25] = [
     "arxiv.org",
     "crates.io",
     "docs.nvidia.com",
@@ -27,6 +27,7 @@ const PUBLIC_HOSTS: [&str; 24] = [
     "raw.githubusercontent.com",
     "rustup.rs",
     "storage.googleapis.com",
+    "ui.perfetto.dev",
     "www.apache.org",
     "www.cs.toronto.edu",
     "www.w3.org",
