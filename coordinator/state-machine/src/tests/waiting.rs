@@ -168,8 +168,13 @@ fn released_cluster_version_stores_no_fork_with_other_batches() {
 
 #[test]
 fn learned_timeouts_wait_for_the_cluster_version_and_for_an_agent_that_knows_them() {
-    let mut learning = convoy_common::spec::JobSpec::from_json(spec().json()).unwrap();
-    learning.elastic.learn_timeouts = true;
+    let text = "
+        name = 'digits'
+        python.script = 'train.py'
+        training = { epochs = 1, global_batch = 8, data_shards = 4 }
+        checkpoints.folder = 'checkpoints'
+        elastic.learn_timeouts = true";
+    let learning = convoy_common::spec::JobSpec::parse(text, "digits.toml").unwrap();
     let learning = StoredSpec::new(&learning).unwrap();
     let submitted = Cluster::at_version(ClusterVersion(7)).apply(submission(&learning));
     assert!(matches!(
