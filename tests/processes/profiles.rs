@@ -162,8 +162,8 @@ fn profile_of_a_graph_names_its_operators_and_changes_no_bit() {
     let run = bench.start(&format!("run {} --workers 2", spec.display()));
     wait_for_step(&bench, "tiny-1");
     let profile = bench.json("profile tiny-1");
-    bench.expect("pause tiny-1 --work-dir .convoy", 0, "");
-    assert_eq!(run.wait().code, Some(0));
+    harness::signal(run.pid(), "INT");
+    assert_eq!(run.wait().code, Some(130));
     let recording = &profile["workers"][1]["recording"];
     assert!(
         recording["operators"].to_string().contains("aten::"),
