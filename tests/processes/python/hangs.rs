@@ -190,7 +190,7 @@ def evaluate(model, batch, progress):
     }
     assert_same_results(&job.train(flags), &undisturbed);
     let events = job.expect("events --job train-2", 0, &["time.sleep(1000)"]);
-    let evictions = events.lines().filter(|line| line.contains("evicted"));
+    let evictions = events.lines().filter(|line| line.contains("worker-lost"));
     let evictions = Vec::from_iter(evictions);
     assert_eq!(evictions.len(), 1, "{events}");
     assert!(evictions[0].contains("after step 13"), "{events}");
