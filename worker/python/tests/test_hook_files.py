@@ -18,7 +18,16 @@ from convoy_worker.training import kept_metrics
 from support.groups import Group, Worker
 
 TESTS_FOR_A_STOP_FILE = """
+import builtins
 import os
+from contextlib import suppress as ignore
+Missing = FileNotFoundError
+FILE_ERRORS = (PermissionError, FileNotFoundError)
+def should_stop_unless_ignored():
+    with ignore(*FILE_ERRORS):
+        remove()
+        return True
+    return False
 def remove():
     os.remove("run/stop")
 def should_stop():
@@ -162,15 +171,27 @@ def test_hook_of_other_rank_that_handles_a_missing_file_gets_the_error(run):
     assert found == []
 
 
-@pytest.mark.parametrize("handler", ["except IOError", "except Exception", "except"])
-def test_other_rank_gets_the_error_that_an_outer_function_handles(run, monkeypatch, handler):
+@pytest.mark.parametrize(
+    "kind", ["IOError", "Exception", "", "Missing", "FILE_ERRORS", "os.error", "builtins.OSError"]
+)
+def test_other_rank_gets_the_error_that_an_outer_function_handles(run, monkeypatch, kind):
     script = Path("hook.py").absolute()
-    script.write_text(TESTS_FOR_A_STOP_FILE.format(handler=handler))
+    script.write_text(TESTS_FOR_A_STOP_FILE.format(handler=f"except {kind}"))
     monkeypatch.setattr(Job, "script", script)
     hook = runpy.run_path(str(script))
     with hook_files.discarding_if(True):
         assert not hook["should_stop"]()
+        assert not hook["should_stop_unless_ignored"]()
         hook["remove_or_fail"]()
+
+
+@pytest.mark.parametrize(("kind", "gets_error"), [("OSError", True), ("Exception", False)])
+def test_outer_function_of_a_library_gets_the_error_only_if_it_names_it(run, kind, gets_error):
+    library = Path("library.py").absolute()
+    library.write_text(TESTS_FOR_A_STOP_FILE.format(handler=f"except {kind}"))
+    should_stop = runpy.run_path(str(library))["should_stop"]
+    with hook_files.discarding_if(True):
+        assert should_stop() != gets_error
 
 
 def test_tokenizer_is_saved_only_in_the_check(run, transformers):

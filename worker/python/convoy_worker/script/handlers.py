@@ -1,8 +1,9 @@
 """Finds out whether the code that is running expects an exception."""
 
 import ast
-import builtins
+import contextlib
 import functools
+import inspect
 import linecache
 import sys
 import types
@@ -11,51 +12,75 @@ from collections.abc import Iterator
 from convoy_worker.process.job_code import Job, is_job_code
 
 
-def caller_expects(error: Exception) -> bool:
+def caller_expects(error: OSError) -> bool:
     """Whether a caller is in a `try` or a `suppress` that would catch the error and go on."""
-    for frame in user_frames():
-        for name in handled_names(frame.f_code.co_filename, frame.f_lineno):
-            kind = getattr(builtins, name, None)
-            if isinstance(kind, type) and isinstance(error, kind):
-                return True
+    for depth, frame in enumerate(user_frames()):
+        kinds = handled_kinds(frame)
+        is_job = Job.script and is_job_code(frame.f_code.co_filename, Job.script)
+        if depth > 0 and not is_job:
+            # A library that guards against any error of the code it calls is not testing for one.
+            kinds = [kind for kind in kinds if issubclass(kind, OSError)]
+        if isinstance(error, tuple(kinds)):
+            return True
     return False
 
 
 def user_frames() -> Iterator[types.FrameType]:
-    """The innermost caller outside Convoy and the standard library, then all in the job's code."""
+    """The callers outside Convoy and the standard library, from the innermost one."""
     frame: types.FrameType | None = sys._getframe()
-    while frame and is_infrastructure(frame):
-        frame = frame.f_back
-    if frame is None:
-        return
-    yield frame
-    while frame := frame.f_back:
-        if Job.script and is_job_code(frame.f_code.co_filename, Job.script):
+    while frame:
+        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if package != "convoy_worker" and package not in sys.stdlib_module_names:
             yield frame
+        frame = frame.f_back
 
 
-def is_infrastructure(frame: types.FrameType) -> bool:
-    package = str(frame.f_globals.get("__name__")).partition(".")[0]
-    return package == "convoy_worker" or package in sys.stdlib_module_names
+def handled_kinds(frame: types.FrameType) -> list[type]:
+    """The exceptions that the statements around the frame's current line handle."""
+    kinds: list[type] = []
+    for statement in statements_around(frame.f_code.co_filename, frame.f_lineno):
+        if isinstance(statement, ast.Try):
+            for handler in statement.handlers:
+                if not always_raises(handler):
+                    kinds += named_kinds(handler.type, frame) if handler.type else [BaseException]
+            continue
+        for item in statement.items:
+            call = item.context_expr
+            if isinstance(call, ast.Call) and look_up(call.func, frame) is contextlib.suppress:
+                kinds += named_kinds(ast.Tuple(call.args), frame)
+    return kinds
 
 
 @functools.cache
-def handled_names(file: str, line: int) -> set[str]:
-    """The names of the exceptions that the statements around this line handle."""
+def statements_around(file: str, line: int) -> list[ast.Try | ast.With]:
     try:
         tree = ast.parse("".join(linecache.getlines(file)))
     except SyntaxError:
         # The file has been edited since it was imported.
-        return set()
-    kinds: list[ast.expr] = []
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Try) and has_line(node.body, line):
-            handlers = [handler for handler in node.handlers if not always_raises(handler)]
-            kinds += [handler.type or ast.Name("BaseException") for handler in handlers]
-        elif isinstance(node, ast.With) and has_line(node.body, line):
-            managers = [item.context_expr for item in node.items]
-            kinds += [manager for manager in managers if "suppress(" in ast.unparse(manager)]
-    return {node.id for kind in kinds for node in ast.walk(kind) if isinstance(node, ast.Name)}
+        return []
+    blocks = [node for node in ast.walk(tree) if isinstance(node, ast.Try | ast.With)]
+    return [block for block in blocks if has_line(block.body, line)]
+
+
+def named_kinds(expression: ast.expr, frame: types.FrameType) -> list[type]:
+    if isinstance(expression, ast.Starred):
+        return named_kinds(expression.value, frame)
+    if isinstance(expression, ast.Tuple):
+        return [kind for element in expression.elts for kind in named_kinds(element, frame)]
+    value = look_up(expression, frame)
+    values = value if isinstance(value, tuple | list) else [value]
+    return [kind for kind in values if isinstance(kind, type)]
+
+
+def look_up(expression: ast.expr, frame: types.FrameType) -> object:
+    """The value of a name such as `os.error`, or None. This runs none of the caller's code."""
+    if isinstance(expression, ast.Attribute):
+        return inspect.getattr_static(look_up(expression.value, frame), expression.attr, None)
+    if isinstance(expression, ast.Name):
+        for scope in (frame.f_locals, frame.f_globals, frame.f_builtins):
+            if expression.id in scope:
+                return scope[expression.id]
+    return None
 
 
 def always_raises(handler: ast.ExceptHandler) -> bool:
