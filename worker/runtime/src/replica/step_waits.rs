@@ -11,10 +11,12 @@
 //!                              ^ typical member, this group     ^ longest computation
 //! ```
 
+mod account_sums;
+
 use std::time::{Duration, Instant};
 
 use convoy_collective::CollectiveError;
-use convoy_common::goodput::Waits;
+use convoy_common::goodput::{TimeSpent, Waits};
 use convoy_common::ids::Phase;
 use convoy_common::lost_time::scale;
 use convoy_engine::{EngineError, GroupVersion};
@@ -24,6 +26,8 @@ use super::EventSender;
 use super::exchange::{GroupExchange, Topic};
 use super::group::JoinedGroup;
 use super::training::Training;
+
+use account_sums::AccountSums;
 
 /// The time in steps between two comparisons. It makes the cost of one negligible.
 const COMPARISON_PERIOD_US: u64 = 1_000_000;
@@ -47,7 +51,7 @@ struct NotedStep {
     update_us: u64,
 }
 
-/// A member's place in its group.
+/// A member's rank and share of the work.
 #[derive(Clone, Copy, Debug)]
 struct Placement {
     rank: usize,
@@ -75,6 +79,7 @@ struct Comparison {
     in_this_group: Vec<u64>,
     /// The same, if the shards were divided among the most owners that the job has had.
     in_full_group: Vec<u64>,
+    account: AccountSums,
 }
 
 impl StepNotes {
@@ -82,8 +87,8 @@ impl StepNotes {
         self.steps.iter().map(part).sum()
     }
 
-    /// This member's contribution to the comparison.
-    fn contribution(&self, placement: Placement) -> Comparison {
+    /// This member's contribution to the comparison. `spent` is from its time account.
+    fn contribution(&self, placement: Placement, spent: TimeSpent) -> Comparison {
         let shards_us = self.total_us(|step| step.shards_us);
         let update_us = self.total_us(|step| step.update_us);
         let with_owners = |owners: u64| {
@@ -103,15 +108,15 @@ impl StepNotes {
             busy: self.steps.iter().map(busy).collect(),
             in_this_group: with_owners(placement.owners),
             in_full_group: with_owners(placement.max_owners),
+            account: AccountSums::new(spent, placement.rank),
         }
     }
 
     /// Adds the losses of the noted steps to `waits`, and starts new notes.
     fn conclude(&mut self, group: &Comparison, waits: &mut Waits) {
         let sum = |values: &[u64]| values.iter().copied().fold(0, u64::saturating_add);
-        let elapsed_us = self.total_us(|step| step.elapsed_us);
         // A GPU may compute while its host waits for data, so the parts can exceed the step.
-        let busy_us = sum(&group.busy).min(elapsed_us);
+        let busy_us = sum(&group.busy).min(group.elapsed);
         let computing_us = sum(&group.computing).min(busy_us);
         let typical_us = median_of_owners(&group.in_this_group).min(computing_us);
         let full_speed_us = median_of_owners(&group.in_full_group).min(typical_us);
@@ -146,6 +151,7 @@ impl Comparison {
             .chain(&mut self.busy)
             .chain(&mut self.in_this_group)
             .chain(&mut self.in_full_group)
+            .chain(self.account.values())
     }
 }
 
@@ -199,19 +205,22 @@ impl Training {
             return Ok(());
         }
         let started_at = Instant::now();
-        let own = self.step_notes.contribution(Placement {
+        let placement = Placement {
             rank: group.ring.rank().0 as usize,
             world: group.ring.world() as usize,
             own_shards: group.own_member.shards.len() as u64,
             data_shards: self.loaded.spec.data_shards().into(),
             owners: group.roles.owners().into(),
             max_owners: self.progress.time.pace.members.into(),
-        });
+        };
+        let spent = self.progress.time.spent;
+        let own = self.step_notes.contribution(placement, spent);
         let mut exchange = GroupExchange::new(Topic::StepTimes, &*group.ring);
         let reduce = || own.reduce(|values| exchange.all_reduce_max(values));
         let reduced = self.liveness.wait_uncounted(reduce)?;
         self.step_notes
             .conclude(&reduced, &mut self.progress.time.waits);
+        self.progress.time.spent = reduced.account.time_spent();
         sender.publish(&self.progress);
         // Benchmarks rely on this log event.
         tracing::debug!(

@@ -28,14 +28,15 @@ fn compare(members: &[Member], max_owners: u64, step_ms: u64) -> ([u64; 3], usiz
             data_us: notes.total_us(|step| step.data_us),
             ..Waits::default()
         };
-        let own = notes.contribution(Placement {
+        let placement = Placement {
             rank: group.rank().0 as usize,
             world: members.len(),
             own_shards: *own_shards,
             data_shards: DATA_SHARDS,
             owners,
             max_owners,
-        });
+        };
+        let own = notes.contribution(placement, TimeSpent::default());
         let mut exchange = GroupExchange::new(Topic::StepTimes, &group);
         let reduced = own.reduce(|values| exchange.all_reduce_max(values));
         notes.conclude(&reduced.unwrap(), &mut waits);
@@ -55,6 +56,52 @@ fn compare(members: &[Member], max_owners: u64, step_ms: u64) -> ([u64; 3], usiz
     });
     assert!(results.iter().all(|result| *result == results[0]));
     results[0]
+}
+
+/// Takes each member's microseconds in steps, evaluations and checkpoints, and returns those that
+/// the members agree on.
+fn agree(accounts: &[[u64; 3]]) -> [u64; 3] {
+    let run = |&[steps_us, evaluation_us, checkpoints_us]: &[u64; 3], group: InProcess| {
+        let spent = TimeSpent {
+            steps_us,
+            evaluation_us,
+            checkpoints_us,
+            ..TimeSpent::default()
+        };
+        let placement = Placement {
+            rank: group.rank().0 as usize,
+            world: accounts.len(),
+            own_shards: 0,
+            data_shards: DATA_SHARDS,
+            owners: 0,
+            max_owners: 0,
+        };
+        let own = StepNotes::default().contribution(placement, spent);
+        let mut exchange = GroupExchange::new(Topic::StepTimes, &group);
+        let reduced = own.reduce(|values| exchange.all_reduce_max(values));
+        reduced.unwrap().account.time_spent()
+    };
+    let results = std::thread::scope(|scope| {
+        let groups = InProcess::group(accounts.len() as u32);
+        let spawn = |(account, group)| scope.spawn(move || run(account, group));
+        let threads = Vec::from_iter(accounts.iter().zip(groups).map(spawn));
+        Vec::from_iter(threads.into_iter().map(|thread| thread.join().unwrap()))
+    });
+    let spent = results[0];
+    assert!(results.iter().all(|result| *result == spent));
+    [spent.steps_us, spent.evaluation_us, spent.checkpoints_us]
+}
+
+#[test]
+fn wait_for_another_members_checkpoint_counts_once_and_as_checkpoint_time() {
+    // Rank 0 waits in its next step, or in an evaluation.
+    assert_eq!(agree(&[[130, 10, 5], [100, 10, 35]]), [100, 10, 35]);
+    assert_eq!(agree(&[[100, 40, 5], [100, 10, 35]]), [100, 10, 35]);
+}
+
+#[test]
+fn member_that_ends_its_step_late_does_not_lengthen_the_account() {
+    assert_eq!(agree(&[[100, 10, 5], [103, 10, 5]]), [100, 10, 5]);
 }
 
 #[test]
