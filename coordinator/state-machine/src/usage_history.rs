@@ -18,7 +18,7 @@ use crate::shared_map::SharedMap;
 pub const DAY_MS: u64 = 86_400_000;
 /// The number of days that are kept: a year and a month, enough for an annual report.
 pub const MAX_DAYS: usize = 400;
-/// Jobs that are listed separately per day. This keeps the history below about 15 MB.
+/// Jobs that are listed separately per day. This keeps the history below about 25 MB.
 pub const MAX_JOBS_PER_DAY: usize = 200;
 /// Jobs that are listed in a report. This keeps a report within one message.
 const MAX_REPORTED_JOBS: usize = 10_000;

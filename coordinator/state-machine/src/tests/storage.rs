@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use convoy_common::accounts::{MAX_USERS, Role};
 use convoy_common::ids::JobId;
 use convoy_common::limits::{MAX_ID_BYTES, MAX_LABELS, MAX_SPEC_BYTES};
+use convoy_common::lost_time::LostTime;
 use convoy_common::user_limits::UserLimits;
 
 use super::accounts::{add_user, from_user};
@@ -17,13 +18,15 @@ use crate::limits::{
 };
 use crate::node::{NodeOffer, WithheldSlots};
 use crate::spec::StoredSpec;
-use crate::usage_history::{MAX_DAYS, MAX_JOBS_PER_DAY};
+use crate::usage_history::{GpuSamples, MAX_DAYS, MAX_JOBS_PER_DAY, UsageEntry};
 use crate::version::ClusterVersion;
 use crate::{Cluster, Command, CommandResult, Outcome, Rejection};
 
 const ADMIN: &str = "root";
 /// The size of an entry of the state without its texts: field names, numbers and ids.
 const ENTRY_BYTES: usize = 1 << 10;
+/// The largest size of a user's usage on one day, without the user's name.
+const USAGE_ENTRY_BYTES: usize = 170;
 
 /// A cluster in which everyone but [`ADMIN`] is a member.
 struct Team {
@@ -379,7 +382,8 @@ fn largest_admissible_state_fits_into_a_snapshot() {
     let nodes = MAX_NODES as u64 * largest_node_bytes();
     // An event, or the answer to a client, holds at most one reason.
     let events_and_answers = (MAX_EVENTS + MAX_CLIENTS) * (MAX_REASON_BYTES + ENTRY_BYTES);
-    let usage_per_day = MAX_USERS * (MAX_ID_BYTES + 170) + MAX_JOBS_PER_DAY * ENTRY_BYTES / 2;
+    let usage_per_day =
+        MAX_USERS * (MAX_ID_BYTES + USAGE_ENTRY_BYTES) + MAX_JOBS_PER_DAY * ENTRY_BYTES / 2;
     // Accounts, quotas and limits; the meters, long waits and short pause reasons of jobs.
     let small_entries = (MAX_USERS + MAX_OPEN_JOBS) * ENTRY_BYTES;
     let others = (events_and_answers + MAX_DAYS * usage_per_day + small_entries) as u64;
@@ -387,4 +391,19 @@ fn largest_admissible_state_fits_into_a_snapshot() {
         jobs + nodes + others + RUNNING_JOBS_BYTES < MAX_SNAPSHOT_BYTES,
         "{jobs} bytes of jobs, {nodes} of nodes and {others} of other parts"
     );
+}
+
+#[test]
+fn usage_of_a_user_on_one_day_stays_within_its_allowance() {
+    let largest = UsageEntry {
+        user: None,
+        job: None,
+        slot_ms: u64::MAX,
+        gpus: GpuSamples {
+            count: u64::MAX,
+            percent_sum: u64::MAX,
+        },
+        lost: LostTime::from_fn(|_| u64::MAX),
+    };
+    assert!(encoded_bytes(&largest) <= USAGE_ENTRY_BYTES as u64);
 }
