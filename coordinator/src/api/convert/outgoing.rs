@@ -168,7 +168,7 @@ pub(in crate::api) fn worker_directive(directive: WorkerDirective) -> v1::Worker
 fn data_wait(wait: &DataWait) -> v1::DataWait {
     v1::DataWait {
         share: wait.share,
-        advice: wait.advice.map(str::to_owned),
+        advice: wait.advice().map(str::to_owned),
         reason: wait.reason.clone(),
     }
 }

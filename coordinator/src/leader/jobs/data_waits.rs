@@ -15,9 +15,6 @@ use super::JobContext;
 use super::activity::ActivityTracker;
 use crate::config::ms;
 
-/// Below this share of time spent waiting for data, no change to the spec is suggested.
-const MIN_SHARE_FOR_ADVICE: f64 = 0.1;
-
 #[derive(Debug, Default)]
 pub(super) struct DataWaits {
     /// The reason for each worker that is currently waiting for a remote data store.
@@ -71,8 +68,7 @@ impl DataWaits {
         let is_known = share.is_some() || reason.is_some();
         (is_known && !job.phase.is_over()).then(|| DataWait {
             share: share.unwrap_or(0.0),
-            advice: (share >= Some(MIN_SHARE_FOR_ADVICE))
-                .then(|| *self.advice.get_or_init(|| data_advice(job))),
+            cure: self.advice.get_or_init(|| data_advice(job)),
             reason,
         })
     }

@@ -61,6 +61,9 @@ fn share_is_that_of_the_worker_that_waits_most_and_gets_advice_if_it_matters() {
         }
         let view = fixture.leader.local_view(job_id("talk-1")).unwrap().view;
         let wait = view.data_wait.as_ref().unwrap();
-        assert_eq!((wait.share, wait.advice), (most_us as f64 / 100.0, advice));
+        assert_eq!(
+            (wait.share, wait.advice()),
+            (most_us as f64 / 100.0, advice)
+        );
     }
 }

@@ -3,6 +3,7 @@
 
 mod capacity;
 mod command;
+mod data_wait;
 mod inputs;
 mod lists;
 mod lost_time;
@@ -41,9 +42,10 @@ use workers::worker_view;
 
 pub use capacity::Capacity;
 pub use command::CommandView;
+pub use data_wait::{DataWait, data_advice};
 pub use inputs::{InputView, LiveInputs};
 pub use lists::{JobSummary, NodeView, SlotUse, job_summary, node_view};
-pub use lost_time::{LargestLoss, PeriodView, TimeView, data_advice};
+pub use lost_time::{LargestLoss, PeriodView, TimeView};
 pub use recovery_point::RecoveryPoint;
 pub use scheduling::SchedulingView;
 pub use stall::StallView;
@@ -120,17 +122,6 @@ pub struct JobView {
     pub file_holders: BTreeMap<NodeId, Option<String>>,
     /// The drained nodes whose files are all on live nodes.
     pub copied_nodes: BTreeSet<NodeId>,
-}
-
-/// How much a job waits for its data, and why.
-#[derive(Clone, Debug, PartialEq)]
-pub struct DataWait {
-    /// The share of recent steps spent waiting for batches, on the worker where it is largest.
-    pub share: f64,
-    /// Advice on reducing the wait, if the share is significant.
-    pub advice: Option<&'static str>,
-    /// Set while a worker waits for the storage that its data comes from.
-    pub reason: Option<String>,
 }
 
 /// How a job uses its GPUs.

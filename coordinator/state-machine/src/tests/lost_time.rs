@@ -10,7 +10,7 @@ use crate::codec::{encoded_bytes, read_snapshot, write_snapshot};
 use crate::command::{Command, Envelope, Fence, Resize};
 use crate::records::Progress;
 use crate::version::ClusterVersion;
-use crate::view::{LiveState, TimeView, job_view};
+use crate::view::{self, LiveState, TimeView, job_view};
 
 use LostTimeCause::{DataWait, Other, Rework, Startup, Waiting};
 
@@ -196,6 +196,25 @@ fn uncommitted_report_is_shown_with_the_cure_of_its_largest_loss() {
     let loss = period.largest_loss.unwrap();
     assert_eq!(loss.cause, DataWait);
     assert!(loss.cure.contains("`convoy profile digits-1`"), "{loss:?}");
+}
+
+#[test]
+fn cure_of_a_data_wait_comes_from_the_leaders_cache() {
+    let mut timeline = Timeline::training();
+    timeline.record(230, 100, 90);
+    let wait = view::DataWait {
+        share: 0.0,
+        cure: "load less",
+        reason: None,
+    };
+    let scenario = &timeline.scenario;
+    let time = with_fresh_leader(|live| {
+        let data_wait = Some(&wait);
+        let live = LiveState { data_wait, ..live };
+        job_view(&scenario.cluster, scenario.job(), live).time
+    });
+    let loss = time.unwrap().whole_job.largest_loss.unwrap();
+    assert!(loss.cure.starts_with("load less; "), "{loss:?}");
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! Shows where a job's time went, and what to do about its largest loss.
 
-use convoy_common::lost_time::{LostTimeCause, TimeBreakdown};
-use convoy_common::spec::{DataFiles, JobSpec};
+use std::cell::LazyCell;
 
-use super::LiveState;
+use convoy_common::lost_time::{LostTimeCause, TimeBreakdown};
+
+use super::{LiveState, data_advice};
 use crate::job::Job;
 
 /// A cause that takes less of a period gets no cure.
@@ -34,29 +35,39 @@ impl TimeView {
     pub(super) fn new(job: &Job, live: LiveState<'_>) -> Option<Self> {
         let tracker = job.time_tracker.as_ref()?;
         let tracker = tracker.up_to_date(job, live.progress, live.unix_ms);
+        // The leader caches this for a job that trains, whose view is built most often.
+        let data_cure = LazyCell::new(|| match live.data_wait {
+            Some(wait) => wait.cure,
+            None => data_advice(job),
+        });
+        let period = |time| PeriodView::new(time, |cause| cure(job, cause, || *data_cure));
         (tracker.totals().total_ms() > 0).then(|| Self {
-            whole_job: PeriodView::new(job, tracker.totals()),
-            recent: PeriodView::new(job, tracker.recent()),
+            whole_job: period(tracker.totals()),
+            recent: period(tracker.recent()),
         })
     }
 }
 
 impl PeriodView {
-    fn new(job: &Job, time: TimeBreakdown) -> Self {
+    fn new(time: TimeBreakdown, find_cure: impl Fn(LostTimeCause) -> Option<String>) -> Self {
         let min_ms = (time.total_ms() / 100 * MIN_PERCENT_FOR_CURE).max(1);
         let mut causes = LostTimeCause::ALL;
         causes.sort_by_key(|cause| time.lost[*cause]);
         let largest_first = causes.into_iter().rev();
         let mut significant = largest_first.filter(|cause| time.lost[*cause] >= min_ms);
         let largest_loss = significant.find_map(|cause| {
-            let cure = cure(job, cause)?;
+            let cure = find_cure(cause)?;
             Some(LargestLoss { cause, cure })
         });
         Self { time, largest_loss }
     }
 }
 
-fn cure(job: &Job, cause: LostTimeCause) -> Option<String> {
+fn cure(
+    job: &Job,
+    cause: LostTimeCause,
+    data_cure: impl FnOnce() -> &'static str,
+) -> Option<String> {
     let id = &job.id;
     let profile = match job.phase.is_over() {
         true => "while a job trains, `convoy profile JOB` shows".to_owned(),
@@ -64,11 +75,11 @@ fn cure(job: &Job, cause: LostTimeCause) -> Option<String> {
     };
     Some(match cause {
         LostTimeCause::Startup => format!(
-            "move slow work out of imports and out of building the datasets and the model; \
-             `convoy logs {id}` shows what the workers did until their first step"
+            "`convoy logs {id}` shows what the workers did until their first step; in a script, \
+             move slow work out of imports and out of building the datasets and the model"
         ),
         LostTimeCause::DataWait => {
-            format!("{}; {profile} what makes loading slow", data_advice(job))
+            format!("{}; {profile} what makes loading slow", data_cure())
         }
         LostTimeCause::SlowWorkers => format!(
             "{profile} where each worker spends its time; drain a node that stays slow, or give \
@@ -95,19 +106,4 @@ fn cure(job: &Job, cause: LostTimeCause) -> Option<String> {
         LostTimeCause::Rework => "save more often, with checkpoints.every_minutes".to_owned(),
         LostTimeCause::Other => return None,
     })
-}
-
-/// The change to a job's spec that shortens its waits for data.
-#[must_use]
-pub fn data_advice(job: &Job) -> &'static str {
-    let spec = JobSpec::from_json(job.spec.json()).ok();
-    let Some(DataFiles::Images(images)) = spec.and_then(|spec| Some(spec.data?.files)) else {
-        return "raise training.data_threads";
-    };
-    match images.stream {
-        true => {
-            "raise training.data_threads; if downloads are the bottleneck, raise data.cache_mb, pack the images with `convoy data pack`, or use a store closer to the nodes"
-        }
-        false => "raise training.data_threads, or pack the images with `convoy data pack`",
-    }
 }
