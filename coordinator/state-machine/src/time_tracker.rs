@@ -22,6 +22,8 @@ use slot_meter::SlotMeter;
 pub const RECENT_MS: u64 = 600_000;
 /// The usual time between two samples. Within it, the causes count as evenly spread.
 const SAMPLE_PERIOD_MS: u64 = 60_000;
+/// A period has at most two samples, unless a faulty worker's account jumps back and forth.
+const MAX_SAMPLES: usize = 24;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeTracker {
@@ -242,7 +244,9 @@ impl TimeTracker {
             let is_old =
                 |sample: &TimeBreakdown| total_ms.saturating_sub(sample.total_ms()) >= RECENT_MS;
             let old_samples = self.samples.partition_point(is_old);
-            self.samples.drain(..old_samples.saturating_sub(1));
+            let excess = self.samples.len().saturating_sub(MAX_SAMPLES);
+            let dropped = old_samples.saturating_sub(1).max(excess);
+            self.samples.drain(..dropped);
         }
     }
 }

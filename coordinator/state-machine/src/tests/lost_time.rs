@@ -238,6 +238,19 @@ fn last_ten_minutes_show_only_the_recent_loss() {
 }
 
 #[test]
+fn account_that_jumps_back_and_forth_does_not_grow_the_state() {
+    let mut timeline = Timeline::training();
+    for report in 1..=300 {
+        for jump_ms in [0, 61_000] {
+            timeline.account.spent.steps_us = 1_000 * (report + jump_ms);
+            timeline.record(140, 0, 0);
+        }
+    }
+    let tracker = timeline.scenario.job().time_tracker.as_ref().unwrap();
+    assert!(encoded_bytes(tracker) < 2_000);
+}
+
+#[test]
 fn stall_counts_as_waiting_while_it_lasts_and_if_the_job_ends_in_it() {
     let mut timeline = Timeline::training();
     timeline.record(140, 10, 0);
