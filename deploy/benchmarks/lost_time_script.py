@@ -19,7 +19,8 @@ STEP_SECONDS = float(os.environ["STEP_SECONDS"])
 NOTES = Path(os.environ["NOTES_FOLDER"])
 # A link to the process id of one worker, which appears after the clean steps.
 VICTIM = NOTES / "victim"
-SLOW_START_SECONDS = 400 * STEP_SECONDS
+SLOW_START_SECONDS = 160 * STEP_SECONDS
+SLOW_REPLACEMENT_SECONDS = 400 * STEP_SECONDS
 # Frozen weights of 256 MB make checkpoints long.
 FROZEN_WEIGHTS = 1 << 26
 SAMPLES = 4096
@@ -50,14 +51,15 @@ class Samples(torch.utils.data.Dataset[Tensor]):
     def __getitem__(self, index: int) -> Tensor:
         # Workers wait for these samples in different steps.
         if PLANTED_LOSS == "loader" and VICTIM.is_symlink() and index % 4 == 0:
-            time.sleep(8 * STEP_SECONDS)
+            time.sleep(6 * STEP_SECONDS)
         return torch.full((8,), index / SAMPLES)
 
 
 def dataset() -> Samples:
-    is_replacement = PLANTED_LOSS == "kill" and VICTIM.is_symlink()
-    if PLANTED_LOSS == "start" or is_replacement:
+    if PLANTED_LOSS == "start":
         time.sleep(SLOW_START_SECONDS)
+    if PLANTED_LOSS == "kill" and VICTIM.is_symlink():
+        time.sleep(SLOW_REPLACEMENT_SECONDS)
     return Samples()
 
 
