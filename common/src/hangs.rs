@@ -23,6 +23,8 @@ const MARGIN: u64 = 8;
 const ALARM_MEMORY_MS: u64 = 24 * 3_600_000;
 /// After this many doublings, every learned timeout exceeds the largest limit.
 const MAX_DOUBLINGS: u32 = 16;
+/// A job's limit was chosen for its own steps, and writing a profile's trace may take minutes.
+const MIN_PROFILING_MS: u64 = 300_000;
 
 /// What a worker is doing. Pauses differ so much between these that each has its own timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,6 +34,9 @@ pub enum Work {
     Compilation,
     /// A step that starts loaders or warms up kernels, as the first of an epoch or a generation.
     FirstBatch,
+    /// Starting or stopping the profilers, or a step that they slow down. Nothing is learned from
+    /// it, and it may outlast a short limit.
+    Profiling,
     /// Work that is too rare or irregular to learn from, such as a checkpoint. It gets the limit.
     #[default]
     Other,
@@ -84,7 +89,7 @@ impl Pauses {
             Work::Evaluation => self.evaluation.timeout_ms(1, 30_000),
             Work::FirstBatch => self.first_batch.timeout_ms(1, 60_000),
             Work::Compilation => self.compilation.timeout_ms(1, 120_000),
-            Work::Other => None,
+            Work::Profiling | Work::Other => None,
         }
     }
 }
@@ -156,7 +161,7 @@ pub struct Timeouts {
 }
 
 impl Timeouts {
-    /// Timeouts that all equal the limit.
+    /// The timeouts of a job that learns none.
     #[must_use]
     pub fn fixed(limit_ms: u64) -> Self {
         Self {
@@ -168,9 +173,12 @@ impl Timeouts {
         }
     }
 
-    /// How long `work` may pause at `moment`. The result never exceeds the limit.
+    /// How long `work` may pause at `moment`. Only [`Work::Profiling`] may exceed the limit.
     #[must_use]
     pub fn for_work_ms(&self, work: Work, moment: Moment) -> u64 {
+        if work == Work::Profiling {
+            return self.limit_ms.max(MIN_PROFILING_MS);
+        }
         let Some(learned_ms) = self.pauses.learned_ms(work) else {
             return self.limit_ms;
         };

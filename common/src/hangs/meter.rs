@@ -94,7 +94,7 @@ impl Pauses {
             Work::Evaluation => Some(&mut self.evaluation),
             Work::Compilation => Some(&mut self.compilation),
             Work::FirstBatch => Some(&mut self.first_batch),
-            Work::Other => None,
+            Work::Profiling | Work::Other => None,
         }
     }
 }

@@ -63,6 +63,16 @@ fn each_work_has_the_limit_until_it_was_seen_and_teaches_no_other() {
 }
 
 #[test]
+fn profile_teaches_nothing_and_may_outlast_a_short_limit() {
+    let mut worker = Worker::after_steps(5, 1_000);
+    worker.run_task(Work::Profiling, 20_000);
+    assert_eq!(worker.timeout_ms(Work::Step), 10_000);
+    let timeout_ms = |limit_ms| Timeouts::fixed(limit_ms).for_work_ms(Work::Profiling, at(1, 5));
+    assert_eq!(timeout_ms(5_000), MIN_PROFILING_MS);
+    assert_eq!(timeout_ms(HOUR_MS), HOUR_MS);
+}
+
+#[test]
 fn compilation_and_waiting_inside_a_step_are_not_its_pauses() {
     let mut worker = Worker::after_steps(5, 1_000);
     let meter = &mut worker.meter;

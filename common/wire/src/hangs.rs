@@ -11,6 +11,7 @@ pub fn work(work: Work) -> v1::Work {
         Work::Evaluation => v1::Work::Evaluation,
         Work::Compilation => v1::Work::Compilation,
         Work::FirstBatch => v1::Work::FirstBatch,
+        Work::Profiling => v1::Work::Profiling,
         Work::Other => v1::Work::Unspecified,
     }
 }
@@ -22,6 +23,7 @@ pub fn parse_work(wire: v1::Work) -> Work {
         v1::Work::Evaluation => Work::Evaluation,
         v1::Work::Compilation => Work::Compilation,
         v1::Work::FirstBatch => Work::FirstBatch,
+        v1::Work::Profiling => Work::Profiling,
         v1::Work::Unspecified => Work::Other,
     }
 }

@@ -139,7 +139,10 @@ fn set_compiling(is_compiling: bool) {
 
 #[pyfunction]
 fn set_validating() {
-    pauses::set_work(Work::Evaluation);
+    let (work, _) = pauses::current();
+    if work != Work::Profiling {
+        pauses::set_work(Work::Evaluation);
+    }
 }
 
 #[pyfunction]

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use convoy_collective::GpuStalls;
 use convoy_common::hangs::{Pauses, Work};
@@ -31,8 +31,6 @@ pub(crate) struct Liveness {
     gpu_stalls: Mutex<Arc<GpuStalls>>,
     waits_for_disk: AtomicBool,
     progress_ticks: AtomicU64,
-    /// Until then, each sample counts as progress.
-    delay_allowed_until: Mutex<Option<Instant>>,
     reductions: AtomicU64,
     has_step_times: AtomicBool,
     /// The compute time per data shard, followed by the time of each phase in [`StepTimes`].
@@ -160,13 +158,6 @@ impl Liveness {
         result
     }
 
-    /// Reports progress for the next `limit`, whatever the thread does, in place of any earlier
-    /// limit. Unlike with [`Self::untimed`], members that wait for this one don't look stalled.
-    pub(super) fn allow_delay(&self, limit: Duration) {
-        *self.delay_allowed_until() = Some(Instant::now() + limit);
-        self.tick();
-    }
-
     pub(super) fn is_waiting(&self) -> bool {
         self.is_waiting.load(Ordering::Relaxed)
     }
@@ -219,13 +210,6 @@ impl Liveness {
 
     /// Returns `None` while the thread is not training.
     pub(crate) fn sample(&self) -> Option<LivenessSample> {
-        if self
-            .delay_allowed_until()
-            .is_some_and(|until| Instant::now() < until)
-        {
-            // Not `tick`, which would shorten the pauses from which timeouts are learned.
-            self.progress_ticks.fetch_add(1, Ordering::Relaxed);
-        }
         let phases = [Phase::Train, Phase::Evaluate, Phase::Finish];
         let number = self.phase.load(Ordering::Relaxed);
         let phase = phases.into_iter().find(|phase| *phase as u8 == number);
@@ -321,11 +305,6 @@ impl Liveness {
 
     fn computed(&self) -> MutexGuard<'_, ComputeTotals> {
         self.computed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn delay_allowed_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        let until = self.delay_allowed_until.lock();
-        until.unwrap_or_else(PoisonError::into_inner)
     }
 
     fn gpu_stalls(&self) -> MutexGuard<'_, Arc<GpuStalls>> {

@@ -9,11 +9,13 @@ mod summary;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use convoy_common::hangs::Work;
 use convoy_common::profile::{MAX_SECONDS, MAX_STEPS};
 use convoy_engine::{EngineLoader, LineSampler, ProfileDetail};
 use convoy_membership::WorkerTask;
 use convoy_proto::v1;
 use convoy_replay::profile::Span;
+use convoy_step::pauses;
 use convoy_step::times::StepTimes;
 use tempfile::TempDir;
 
@@ -23,8 +25,6 @@ use super::{Event, EventSender};
 pub(super) use summary::read_trace;
 
 const MAX_DURATION: Duration = Duration::from_secs(MAX_SECONDS);
-/// How long starting or stopping the profilers may take before the step timeout begins to run.
-const PROFILER_GRACE: Duration = Duration::from_secs(300);
 /// The name of the operators' trace in its temporary folder.
 const TRACE_FILE: &str = "trace.json";
 
@@ -123,7 +123,7 @@ impl Training {
 
     fn start_profile(&mut self, request: v1::RecordProfile) {
         tracing::info!(steps = request.steps, "recording a profile");
-        self.liveness.allow_delay(PROFILER_GRACE);
+        pauses::set_work(Work::Profiling);
         let mut notes = Vec::new();
         let folder = self.start_operators().inspect_err(|error| {
             notes.push(format!("no operators were recorded: {error:#}"));
@@ -135,8 +135,6 @@ impl Training {
             notes.push(format!("no lines were sampled: {error}"));
             None
         });
-        // The profilers slow the steps down.
-        self.liveness.allow_delay(MAX_DURATION);
         let unix_time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let start = Instant::now();
         self.profiler.active = Some(ActiveProfile {
@@ -166,7 +164,7 @@ impl Training {
             return;
         };
         let duration = profile.start.elapsed();
-        self.liveness.allow_delay(PROFILER_GRACE);
+        pauses::set_work(Work::Profiling);
         if let Some(sampler) = &mut profile.sampler {
             sampler.stop();
         }
@@ -187,7 +185,7 @@ impl Training {
             }
             profile.notes.extend(limitation);
         }
-        self.liveness.allow_delay(Duration::ZERO);
+        pauses::set_work(Work::Other);
         let events = sender.events();
         let summarize = move || {
             let recording = summary::summarize(profile, duration);

@@ -13,8 +13,7 @@ const WARM_UP_STEPS: u64 = 2;
 impl Training {
     pub(super) fn work_of(&self, task: WorkerTask) -> Work {
         match task {
-            // The profilers may slow a step down by any factor, which must not be learned either.
-            WorkerTask::Step { .. } if self.profiler.is_recording() => Work::Other,
+            WorkerTask::Step { .. } if self.profiler.is_recording() => Work::Profiling,
             WorkerTask::Step { .. } => self.work_of_step(),
             // A Trainer has validated inside the step, so this task says nothing about that.
             WorkerTask::Evaluate { .. } if self.loaded.spec.runs_trainer_loop() => Work::Other,

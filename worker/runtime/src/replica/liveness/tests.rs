@@ -194,14 +194,3 @@ fn waiting_for_a_store_is_neither_a_stall_nor_slowness() {
     assert_eq!((after.shard_us, after.computed.time), (100, times.forward));
     assert_eq!(after.step_times, Some(times));
 }
-
-#[test]
-fn allowed_delay_counts_as_progress_until_it_ends() {
-    let liveness = Liveness::new(false);
-    let _training = liveness.start_training(POSITION);
-    let ticks = || liveness.sample().unwrap().progress_ticks;
-    liveness.allow_delay(Duration::from_secs(3600));
-    assert_ne!(ticks(), ticks());
-    liveness.allow_delay(Duration::ZERO);
-    assert_eq!(ticks(), ticks());
-}
