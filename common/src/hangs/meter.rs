@@ -1,7 +1,8 @@
 //! Measures the pauses from which timeouts are learned. A *task* is one step or evaluation. Times
 //! are milliseconds on any monotonic clock.
 
-use super::{Pauses, Work, WorkPauses};
+use super::{Moment, Pauses, Timeouts, Work, WorkPauses};
+use crate::spec::ElasticSpec;
 
 /// Follows one worker, or one watched command.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +35,17 @@ impl PauseMeter {
     #[must_use]
     pub fn pause_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.last_progress_ms)
+    }
+
+    /// Whether the current pause has outlasted the timeout that follows from this meter alone. The
+    /// job's timeout may be longer, because of other workers' pauses and earlier alarms.
+    #[must_use]
+    pub fn is_overdue(&self, elastic: &ElasticSpec, now_ms: u64) -> bool {
+        let mut timeouts = Timeouts::fixed(u64::from(elastic.step_timeout_s) * 1_000);
+        if elastic.learn_timeouts {
+            timeouts.pauses = self.completed;
+        }
+        self.pause_ms(now_ms) >= timeouts.for_work_ms(self.work(), Moment::default())
     }
 
     /// Ends the current pause.

@@ -1,4 +1,5 @@
 use super::*;
+use crate::spec::ElasticSpec;
 
 const LIMIT_MS: u64 = 300_000;
 const HOUR_MS: u64 = 3_600_000;
@@ -112,6 +113,39 @@ fn alarm_gives_its_step_the_limit_and_doubles_later_timeouts_for_a_day() {
     assert_eq!(timeouts.for_work_ms(Work::Step, at(3, 61)), 40_000);
     timeouts.unix_ms = 25 * HOUR_MS;
     assert_eq!(timeouts.for_work_ms(Work::Step, at(3, 61)), 10_000);
+}
+
+#[test]
+fn sudden_slowdown_causes_one_alarm_and_is_then_learned() {
+    const SLOW_STEP_MS: u64 = 100_000;
+    let mut worker = Worker::after_steps(5, 1_000);
+    assert!(worker.timeout_ms(Work::Step) < SLOW_STEP_MS);
+    let alarms = Some(Alarms::after(None, at(1, 5), 0));
+    for step in 5..10 {
+        let timeouts = Timeouts {
+            alarms,
+            ..worker.timeouts()
+        };
+        assert!(timeouts.for_work_ms(Work::Step, at(2, step)) > SLOW_STEP_MS);
+        worker.run_task(Work::Step, SLOW_STEP_MS);
+    }
+}
+
+#[test]
+fn worker_is_overdue_after_its_learned_timeout_only_if_the_job_learns() {
+    let mut worker = Worker::after_steps(5, 1_000);
+    worker.meter.set_work(Work::Step, worker.now_ms);
+    let is_overdue = |learn_timeouts, pause_ms: u64| {
+        let elastic = ElasticSpec {
+            learn_timeouts,
+            ..ElasticSpec::default()
+        };
+        worker.meter.is_overdue(&elastic, worker.now_ms + pause_ms)
+    };
+    assert!(!is_overdue(true, 9_999));
+    assert!(is_overdue(true, 10_000));
+    assert!(!is_overdue(false, LIMIT_MS - 1));
+    assert!(is_overdue(false, LIMIT_MS));
 }
 
 #[test]

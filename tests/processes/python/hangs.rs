@@ -44,6 +44,8 @@ fn loader_that_hangs_is_located_and_fails_the_job_after_the_epoch_before_is_save
         "convoy fork train-1 --set elastic.step_timeout_s=40",
     ];
     job.expect("describe train-1 -o json", 0, &cause);
+    let logs = job.logs();
+    assert!(logs.contains("exits without waiting for it"), "{logs}");
     job.expect("stack train-1", 1, &["no running worker"]);
 }
 

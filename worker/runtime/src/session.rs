@@ -19,6 +19,7 @@ use convoy_checkpoint::{CheckpointError, Manifest};
 use convoy_client::{Link, LinkEvent, Reporter, WorkerSide};
 use convoy_collective::RingListener;
 use convoy_common::diagnostic::Diagnostic;
+use convoy_common::spec::ElasticSpec;
 use convoy_common::stacks::ProcessStack;
 use convoy_engine::EngineLoader;
 use convoy_membership::Membership;
@@ -74,15 +75,7 @@ pub(crate) async fn run(
     label: &Label,
 ) -> anyhow::Result<()> {
     let (files, loading) = LoadingMonitor::start(&args.spec)?;
-    let mut listener =
-        RingListener::bind_within(args.listen_host, args.data_ports.clone(), &args.access)
-            .context("cannot start the worker")?;
-    let mut relay_port = None;
-    if let Some(relay) = args.relay {
-        relay_port = Some(RelayPort::open(relay, listener.local_addr()).await?);
-        listener = listener.with_relay(relay);
-        crate::injected_faults::subscribe(relay, args.me.clone());
-    }
+    let (listener, relay_port) = listen(&args).await?;
     let port = relay_port
         .as_ref()
         .map_or(listener.local_addr().port(), |relay_port| relay_port.port);
@@ -99,6 +92,7 @@ pub(crate) async fn run(
     let ring_keys = RingKeys::new(&listener, &args.access, args.advertised_host);
     let membership = Membership::new(args.me.clone());
     let checkpoint_root = args.spec.checkpoints.folder.clone();
+    let elastic = args.spec.elastic.clone();
     let (replica, outputs) =
         Replica::start(args.spec, files, args.me, listener, Arc::clone(&loader))
             .context("cannot start the training thread")?;
@@ -114,6 +108,7 @@ pub(crate) async fn run(
         ring_keys,
         progress,
         liveness,
+        elastic,
         write_errors,
         reported_write_errors: Vec::new(),
         checkpoint_root,
@@ -130,6 +125,19 @@ pub(crate) async fn run(
     };
     let exit_reason = worker.event_loop(&mut link, events, signals).await?;
     worker.finish(exit_reason, link).await
+}
+
+/// Binds the port for other workers. The relay's port, if any, stays open until it is dropped.
+async fn listen(args: &WorkerConfig) -> anyhow::Result<(RingListener, Option<RelayPort>)> {
+    let listener =
+        RingListener::bind_within(args.listen_host, args.data_ports.clone(), &args.access)
+            .context("cannot start the worker")?;
+    let Some(relay) = args.relay else {
+        return Ok((listener, None));
+    };
+    let relay_port = RelayPort::open(relay, listener.local_addr()).await?;
+    crate::injected_faults::subscribe(relay, args.me.clone());
+    Ok((listener.with_relay(relay), Some(relay_port)))
 }
 
 fn hello(args: &WorkerConfig, data_address: SocketAddr) -> v1::WorkerHello {
@@ -176,6 +184,7 @@ struct Worker<'a> {
     progress: watch::Receiver<Progress>,
     /// Written by the replica, also between steps.
     liveness: Arc<Liveness>,
+    elastic: ElasticSpec,
     write_errors: WriteErrors,
     /// The write errors last sent in the current session.
     reported_write_errors: Vec<String>,
@@ -330,6 +339,14 @@ impl Worker<'_> {
         ControlFlow::Continue(())
     }
 
+    /// Whether the replica has made no progress for its timeout, without waiting for other workers
+    /// or a disk.
+    fn is_hung(&self) -> bool {
+        let sample = self.liveness.sample();
+        let is_busy = sample.is_some_and(|now| !now.waits_for_others && !now.waits_for_disk);
+        is_busy && convoy_step::pauses::is_overdue(&self.elastic)
+    }
+
     /// Reports a failure, if any, closes the session and then stops the replica. In this order, the
     /// coordinator learns the reason without waiting for the replica to stop.
     async fn finish(
@@ -337,6 +354,7 @@ impl Worker<'_> {
         exit_reason: ExitReason,
         link: Link<WorkerSide>,
     ) -> anyhow::Result<()> {
+        let is_hung = self.is_hung();
         self.leave_groups("the worker is shutting down");
         self.loading.cancel_waits();
         // Running out of memory is reported through the exit code and the agent, like an OOM kill.
@@ -348,6 +366,13 @@ impl Worker<'_> {
         }
         drop(self.reporter);
         link.close().await;
+        if is_hung {
+            // The replacement needs this slot, and would otherwise wait for the agent's SIGKILL.
+            tracing::warn!(
+                "the training thread hangs, so this worker exits without waiting for it"
+            );
+            convoy_process::force_exit();
+        }
         self.replica.shut_down();
         match exit_reason {
             ExitReason::Finished { reason } => {

@@ -7,6 +7,7 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::Instant;
 
 use convoy_common::hangs::{PauseMeter, Pauses, Work};
+use convoy_common::spec::ElasticSpec;
 
 struct Shared {
     origin: Instant,
@@ -59,6 +60,12 @@ impl Drop for Task {
 #[must_use]
 pub fn current() -> (Work, Pauses) {
     with_meter(|meter, _| (meter.work(), meter.pauses()))
+}
+
+/// See [`PauseMeter::is_overdue`].
+#[must_use]
+pub fn is_overdue(elastic: &ElasticSpec) -> bool {
+    with_meter(|meter, now_ms| meter.is_overdue(elastic, now_ms))
 }
 
 pub fn record_progress() {
