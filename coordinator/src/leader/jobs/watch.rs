@@ -19,6 +19,9 @@ use super::{JobContext, LiveJob};
 /// The shortest learned timeout. An observer can't tell a hang from one long call, such as saving a
 /// checkpoint, and a false alarm restarts all ranks.
 const MIN_TIMEOUT_MS: u64 = 60_000;
+/// The step timeout is at most this many times a learned one, so that raising it protects a long
+/// call from both.
+const MAX_SHORTENING: u64 = 5;
 /// Agents report every two seconds. Nothing is known about a longer gap than this.
 const MAX_REPORT_GAP_MS: u64 = 10_000;
 
@@ -116,9 +119,10 @@ impl LiveJob {
             step: self.watch.furthest(cx.job)?.steps,
         };
         let meter = &self.watch.meter;
+        let limit_ms = cx.job.spec.step_timeout_ms()?;
         let timeouts = Timeouts {
-            limit_ms: cx.job.spec.step_timeout_ms()?,
-            min_ms: MIN_TIMEOUT_MS,
+            limit_ms,
+            min_ms: MIN_TIMEOUT_MS.max(limit_ms / MAX_SHORTENING),
             pauses: meter.pauses(),
             alarms: self.hang_count(cx.job).and_then(|hangs| hangs.alarms),
             unix_ms: cx.proposals.unix_ms(),

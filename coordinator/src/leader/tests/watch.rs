@@ -169,6 +169,17 @@ fn hang_uses_a_restart_and_only_the_full_timeout_fails_the_job() {
 }
 
 #[test]
+fn longer_step_timeout_also_lengthens_the_learned_one() {
+    let keys = r#""fail_on_hang": true, "max_restarts": 1, "step_timeout_s": 1000"#;
+    let mut job = Watched::start(keys);
+    job.train_for_s(20);
+    job.wait_for_s(196);
+    assert!(job.is_running());
+    job.wait_for_s(8);
+    assert!(!job.is_running());
+}
+
+#[test]
 fn agent_that_cannot_read_the_steps_causes_no_hang() {
     let mut job = Watched::start(r#""fail_on_hang": true, "step_timeout_s": 20"#);
     job.train_for_s(10);
