@@ -88,6 +88,15 @@ fn long_watching_does_not_make_a_compiled_optimizer_compile_again() {
 
 #[test]
 #[ignore = "starts PyTorch"]
+fn long_observer_that_cannot_write_withdraws_its_report() {
+    let Some(lab) = lab_with_script() else { return };
+    lab.write("unwritable.py", include_str!("unwritable.py"));
+    let output = lab.run(User::Member, "exec --watch python unwritable.py");
+    assert!(output.contains("withdrawn"), "{output}");
+}
+
+#[test]
+#[ignore = "starts PyTorch"]
 fn long_observer_does_not_deadlock_with_the_garbage_collector() {
     let Some(lab) = lab_with_script() else { return };
     lab.write("collecting.py", include_str!("collecting.py"));

@@ -85,8 +85,12 @@ class Observer:
         # Signals for the program must reach, and interrupt, one of its own threads.
         signal.pthread_sigmask(signal.SIG_SETMASK, signal.valid_signals() - {signal.SIGURG})
         while True:
-            with contextlib.suppress(Exception):
+            try:
                 self.write(self.sample())
+            except Exception:  # noqa: BLE001 (the program must run anyway)
+                # An outdated report would look like a hang, as long as the folder is full.
+                with contextlib.suppress(OSError):
+                    os.remove(f"{self.path}.json")
             time.sleep(PERIOD_S)
 
     def sample(self) -> dict[str, object]:
