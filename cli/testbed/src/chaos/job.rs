@@ -29,6 +29,10 @@ const MIN_SHARD_SAMPLES: u32 = 4;
 /// The synthetic job's length, which takes about half a minute on two cores.
 pub(super) const EPOCHS: u32 = 60;
 
+/// The subfolder of a spec's bucket to which a scenario's jobs upload. Next to the user's own jobs,
+/// `--resume-or-start` would continue one of them instead, or find the training already finished.
+const BUCKET_SUBFOLDER: &str = "rehearsals";
+
 pub(super) fn no_job_error() -> anyhow::Error {
     let reason = "the scenario does not specify a job to run on this cluster; set job.spec to a job spec, or select a running job with --job";
     UsageError::new(reason.to_owned()).into()
@@ -69,15 +73,19 @@ pub(super) fn parse_settings(scenario: &Scenario) -> Result<Vec<Setting>, UsageE
     scenario.job.set.iter().map(parse).collect()
 }
 
-/// Reads a spec with the scenario's overrides, and leaves its relative paths as they are.
+/// Reads a spec with the scenario's overrides, and redirects its uploads to [`BUCKET_SUBFOLDER`].
+/// Leaves its relative paths as they are.
 pub(super) fn read_spec(path: &Path, scenario: &Scenario) -> anyhow::Result<JobSpec> {
     let bytes = convoy_documents::read_bytes::<JobSpec>(path)?;
     let name = path.display().to_string();
-    let spec = parse_spec(&bytes, &name, &parse_settings(scenario)?)?;
+    let mut spec = parse_spec(&bytes, &name, &parse_settings(scenario)?)?;
     if scenario.has_action(Action::BucketOutage) && !uses_bucket(&spec) {
         let error = UsageError::new(format!("bucket_outage needs a bucket, but {name} has none"));
         let hint = "use an s3:// or gs:// address for its data, or for checkpoints.folder";
         return Err(error.hint(hint).into());
+    }
+    if let Some(address) = &mut spec.checkpoints.bucket {
+        *address = format!("{}/{BUCKET_SUBFOLDER}", address.trim_end_matches('/'));
     }
     Ok(spec)
 }
@@ -146,4 +154,22 @@ pub(super) fn weights_sha256(view: &v1::JobView) -> Option<String> {
     let checkpoint = view.checkpoints.last()?;
     let digest = Digest::try_from(checkpoint.weights_sha256.as_slice()).ok()?;
     Some(digest.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoints_of_a_scenario_are_uploaded_apart_from_those_of_real_jobs() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("job.toml");
+        let text = "name = 'a'\npython.script = 'a.py'\ncheckpoints.folder = 's3://b/runs/'\n\
+                    training = { epochs = 1, global_batch = 8 }";
+        std::fs::write(&file, text).unwrap();
+        let scenario = include_str!("../../../../tests/scenarios/worker-hung.toml");
+        let scenario = Scenario::parse(scenario, "worker-hung").unwrap();
+        let spec = read_spec(&file, &scenario).unwrap();
+        assert_eq!(spec.checkpoints.bucket.unwrap(), "s3://b/runs/rehearsals");
+    }
 }
