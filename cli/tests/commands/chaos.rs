@@ -76,6 +76,7 @@ fn fault_that_the_job_cannot_have_and_a_malformed_override_are_rejected_up_front
     fs::write(dir.path().join("job.toml"), spec).unwrap();
     for (line, reason) in [
         ("chaos gpu-lost", "add --gpus"),
+        ("chaos worker-hung --spec none", "--spec: there is no file"),
         ("chaos bucket-down --spec job.toml", "job.toml has none"),
         ("chaos worker-hung --spec job.toml --set a=1", "unknown key"),
     ] {

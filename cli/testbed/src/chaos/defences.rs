@@ -132,10 +132,10 @@ impl Expectation {
             }
             Defence::Recomputation => Err(
                 "computed wrong gradients that nobody noticed; set checks.recompute_every_steps \
-                 to a small positive number",
+                 to a small positive number, and training.reproducibility to \"bitwise\"",
             ),
             Defence::SlowWorkers if !has("worker-slow") => {
-                Err("was throttled, but not reported as slow; raise percent, for_s or job.epochs")
+                Err("was throttled, but not reported as slow; raise percent, for_s or the epochs")
             }
             Defence::SlowWorkers if !has("worker-ended") => Err(
                 "was reported as slow, but not replaced; that needs a spare or a free slot, and \
@@ -146,13 +146,14 @@ impl Expectation {
                 Ok("was killed, and its GPU was taken out of service")
             }
             Defence::GpuMonitor => Err("lost its GPU, which was not taken out of service"),
-            Defence::SpotDrain if !has("node-drains") => {
-                Err("got no notice before its machine was reclaimed; set spot in agent.toml")
-            }
+            Defence::SpotDrain if !has("node-drains") => Err(
+                "got no notice before its machine was reclaimed; remove undefended or, in a \
+                 running cluster, set spot in agent.toml",
+            ),
             Defence::SpotDrain if has_left_in_time(kinds) => {
                 Ok("left between two steps, before its machine was reclaimed")
             }
-            Defence::SpotDrain => Err("did not leave after the notice; raise for_s or job.epochs"),
+            Defence::SpotDrain => Err("did not leave after the notice; raise for_s or the epochs"),
         }
     }
 }

@@ -56,7 +56,8 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
         // Validate before starting a cluster.
         let epochs = match &scenario.job.spec {
             Some(spec) if !spec.exists() => {
-                let reason = format!("job.spec: there is no file {}", spec.display());
+                let source = arguments.spec.as_ref().map_or("job.spec", |_| "--spec");
+                let reason = format!("{source}: there is no file {}", spec.display());
                 return Err(UsageError::new(reason).into());
             }
             Some(spec) => read_spec(spec, &scenario)?.training.epochs,
