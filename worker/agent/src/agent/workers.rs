@@ -14,7 +14,11 @@ impl Agent {
         tracing::info!(worker = %started.worker, pid = started.pid, log = %started.log_path.display(), "started");
         self.shared_status
             .update(|status| status.workers_started += 1);
-        if let Some(chaos) = &self.chaos {
+        // Suspending a command's supervisor would not slow its ranks, and would keep it from ending
+        // them if this agent died.
+        if let Some(chaos) = &self.chaos
+            && !self.supervisors.contains_key(&started.worker)
+        {
             chaos.on_worker_started(process.clone());
         }
         self.processes.insert(started.worker.clone(), process);

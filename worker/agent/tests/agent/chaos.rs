@@ -207,3 +207,20 @@ async fn throttled_node_suspends_a_later_worker_until_the_fault_is_cleared() {
     inject(&mut session, Fault::Mend(v1::Mend {})).await;
     assert!(!is_suspended(pid));
 }
+
+#[tokio::test]
+async fn throttled_worker_dies_with_its_agent() {
+    let mut coordinator = Coordinator::start().await;
+    let (_agent, mut session) = start(&mut coordinator).await;
+    session.set_workers(vec![assignment(0, 1, WAIT)]).await;
+    let pid = session.started().await.pid;
+    let throttle = v1::Throttle {
+        worker: Some(worker(0, 1)),
+        for_ms: LONG_MS,
+        percent: 95,
+    };
+    inject(&mut session, Fault::Throttle(throttle)).await;
+    eventually("a suspension", || is_suspended(pid)).await;
+    inject(&mut session, Fault::KillAgent(v1::KillAgent {})).await;
+    wait_for_exit(pid).await;
+}
