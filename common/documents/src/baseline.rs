@@ -11,9 +11,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct Baseline {
-    /// The nodes' `gpu` label or, without GPUs, their `cpu` label. "CPU" if they have neither.
-    #[garde(length(min = 1, max = 1_000))]
-    pub hardware: String,
     /// GFLOP/s of one worker's matrix products.
     #[garde(range(min = 1e-3, max = 1e9))]
     pub gflops: f64,
@@ -21,6 +18,10 @@ pub struct Baseline {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1e-6, max = 1e6))]
     pub link_gb_s: Option<f64>,
+    /// The nodes' `gpu` label or, without GPUs, their `cpu` label. "CPU" if they have neither.
+    // Written last, so that a truncated file is invalid instead of having smaller numbers.
+    #[garde(length(min = 1, max = 1_000))]
+    pub hardware: String,
 }
 
 impl Document for Baseline {

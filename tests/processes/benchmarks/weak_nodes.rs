@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use harness::Site;
+use harness::{Run, Site, TestFolder, convoy};
 use serde_json::Value;
 
 const NODES: [&str; 3] = ["a", "b", "c"];
@@ -35,7 +35,7 @@ fn without_a_margin_the_slowest_of_three_nodes_is_drained_and_the_median_is_the_
     assert_eq!(accepting_nodes(&site), others);
     let baseline = fs::read_to_string(site.laptop().join("base.toml")).unwrap();
     let median = format!("gflops = {:?}\n", gflops(&nodes[1]));
-    assert_eq!(baseline, format!("hardware = \"CPU\"\n{median}"));
+    assert_eq!(baseline, format!("{median}hardware = \"CPU\"\n"));
 }
 
 #[test]
@@ -56,4 +56,16 @@ fn long_wrong_baseline_drains_no_node() {
         assert!(error.contains(reason), "{error}");
         assert_eq!(accepting_nodes(&site), NODES);
     }
+}
+
+/// The margin is far from both speeds, so that no load on this machine decides.
+#[test]
+#[ignore = "only changes of `convoy bench` need it"]
+fn long_self_test_finds_the_throttled_one_of_four_nodes() {
+    let folder = TestFolder::new();
+    let mut command = convoy();
+    command.args("bench nodes --self-test 90 --margin 50 --rounds 5".split(' '));
+    let outcome = Run::start(command, folder.path()).wait_long();
+    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
+    assert!(outcome.text.contains("and no other"), "{}", outcome.text);
 }

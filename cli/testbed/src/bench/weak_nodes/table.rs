@@ -13,10 +13,12 @@ pub(super) fn describe(verdicts: &[Verdict], baseline: Option<&Baseline>) -> Str
         let link = link_gb_s.map_or_else(|| "-".to_owned(), |gb_s| format!("{gb_s:.3}"));
         table.add_row([one_line(name), format!("{gflops:.1}"), link, verdict]);
     };
+    let is_compared = baseline.is_some() || verdicts.len() >= MIN_PEERS;
     for verdict in verdicts {
         let text = match verdict.is_weak() {
             true => format!("weak: {}", verdict.summary()),
-            false => "ok".to_owned(),
+            false if is_compared => "ok".to_owned(),
+            false => "not compared".to_owned(),
         };
         let speed = &verdict.speed;
         add_row(&speed.node, speed.gflops, speed.link_gb_s, text);
@@ -30,14 +32,15 @@ pub(super) fn describe(verdicts: &[Verdict], baseline: Option<&Baseline>) -> Str
         );
     }
     let mut text = table.to_string();
-    for (measure, subject) in [
-        (Measure::Compute, "compute was"),
-        (Measure::Link, "links were"),
-    ] {
-        let values = measure.values(verdicts.iter().map(|verdict| &verdict.speed));
-        if values.len() < MIN_PEERS {
-            text += &format!("\n{subject} not compared with peers, which needs {MIN_PEERS} hosts");
-        }
+    if verdicts.len() < MIN_PEERS {
+        text += &format!("\ncompute was not compared with peers, which needs {MIN_PEERS} nodes");
+    }
+    let links = Measure::Link.values(verdicts.iter().map(|verdict| &verdict.speed));
+    if links.len() < MIN_PEERS {
+        text += &format!("\nlinks were not compared with peers, which needs {MIN_PEERS} hosts");
+    }
+    if !links.is_empty() && baseline.is_some_and(|baseline| baseline.link_gb_s.is_none()) {
+        text += "\nlinks were not compared with the baseline, which has no link_gb_s";
     }
     text
 }

@@ -142,3 +142,28 @@ fn nodes_of_different_hardware_are_not_compared() {
     let error = common_hardware(&[node("L4"), node("H100")]).unwrap_err();
     assert!(error.to_string().contains("H100, L4"), "{error}");
 }
+
+#[test]
+fn saved_baseline_is_rejected_wherever_it_is_truncated() {
+    let saved = median_node(&speeds(&[1234.5]), "CPU").unwrap();
+    let text = toml::to_string(&saved).unwrap();
+    let read = |text: &str| convoy_documents::parse::<Baseline>(text.as_bytes(), "base.toml").ok();
+    assert_eq!(read(&text), Some(saved));
+    for length in 0..text.trim_end().len() {
+        assert_eq!(read(&text[..length]), None, "{length} bytes");
+    }
+}
+
+#[test]
+fn comparisons_that_were_not_made_are_named() {
+    let describe = |baseline: Option<&Baseline>| {
+        let verdicts = judge(&speeds(&[100.0, 95.0]), baseline, MARGINS);
+        table::describe(&verdicts, baseline)
+    };
+    let alone = describe(None);
+    assert!(!alone.contains(" ok "), "{alone}");
+    assert!(alone.contains("needs 3 nodes"), "{alone}");
+    let without_links = describe(Some(&baseline(100.0)));
+    assert!(without_links.contains(" ok "), "{without_links}");
+    assert!(without_links.contains("no link_gb_s"), "{without_links}");
+}
