@@ -57,6 +57,17 @@ impl Hosts {
         )
     }
 
+    /// Limits what a host sends to `rate`. Returns false and reports a skip if the kernel can't.
+    fn limit_link(&self, number: u8, rate: &str) -> bool {
+        let line = format!("qdisc add dev eth0 root tbf rate {rate} burst 16kb latency 100ms");
+        let mut command = self.network.host(number).command(Path::new("tc"));
+        let is_limited = command.args(line.split(' ')).status().unwrap().success();
+        if !is_limited {
+            harness::report_unsupported("a slow link needs the kernel's token bucket filter");
+        }
+        is_limited
+    }
+
     fn json(&self, number: u8, file: &str) -> Value {
         let file = self.network.host(number).outer_folder().join(file);
         serde_json::from_slice(&fs::read(file).unwrap()).unwrap()
@@ -275,10 +286,8 @@ fn allreduce_across_four_hosts_identifies_the_slow_link() {
     };
     // Limit host 3 to a hundredth of loopback's bandwidth, so that it is the slowest under any
     // load.
-    let mut limit = hosts.network.host(3).command(Path::new("tc"));
-    limit.args("qdisc add dev eth0 root tbf rate 20mbit burst 16kb latency 100ms".split(' '));
-    if !limit.status().unwrap().success() {
-        return harness::report_unsupported("a slow link needs the kernel's token bucket filter");
+    if !hosts.limit_link(3, "20mbit") {
+        return;
     }
     let line = "bench allreduce --nodes 4 --nnodes 4 --sizes 256KiB --rounds 1 --json out.json";
     let runs = [1, 2, 3, 4].map(|number| hosts.start(number, 1, line));
@@ -320,20 +329,24 @@ fn long_allreduce_across_five_hosts_also_times_pairs_that_are_not_peers() {
 
 #[test]
 #[ignore = "only changes of `convoy bench` need it"]
-fn long_comparison_of_three_hosts_measures_the_compute_and_a_link_of_each() {
+fn long_of_three_hosts_the_one_with_a_slow_link_is_weak() {
     let Some(hosts) = Hosts::new(3, 1) else {
         return;
     };
-    let line = "bench nodes --nnodes 3 --rounds 1 --margin 99 --link-margin 99 --json out.json";
-    let runs = [1, 2, 3].map(|number| hosts.start(number, 1, line));
-    let [text, ..] = runs.map(|run| expect_exit(run, 0));
-    let report = hosts.json(1, "out.json");
-    let nodes = report["nodes"].as_array().unwrap();
-    assert_eq!(nodes.len(), 3, "{text}");
-    for node in nodes {
-        assert!(node["gflops"].as_f64() > Some(0.0), "{text}");
-        assert!(node["link_gb_s"].as_f64() > Some(0.0), "{text}");
+    if !hosts.limit_link(3, "50mbit") {
+        return;
     }
+    // The wide margin lets no load on this machine decide about compute.
+    let line = "bench nodes --nnodes 3 --rounds 1 --margin 99 --json out.json";
+    let [founder, others @ ..] = [1, 2, 3].map(|number| hosts.start(number, 1, line));
+    let text = expect_exit(founder, 1);
+    for run in others {
+        expect_exit(run, 0);
+    }
+    assert!(text.contains("weak: its best link is"), "{text}");
+    let report = hosts.json(1, "out.json");
+    assert_eq!(report["weak_nodes"], serde_json::json!(["n3"]), "{text}");
+    assert_eq!(report["nodes"].as_array().unwrap().len(), 3, "{text}");
 }
 
 #[test]
