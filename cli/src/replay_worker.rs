@@ -22,6 +22,7 @@ use convoy_common::spec::{JobSpec, Reproducibility};
 use convoy_process::{PARENT_PID_FLAG, job_environment};
 use convoy_proto::v1;
 use convoy_replay::inspection::SampleDescription;
+use convoy_replay::profile::repair_trace;
 use convoy_replay::protocol::{
     LoadedJob, OperatorCost, PartDigest, Reply, Request, StateComparison, StepInspection,
 };
@@ -267,7 +268,7 @@ impl ReplayWorker {
             bail!(UNEXPECTED_REPLY);
         };
         let content = std::fs::read(trace).context("the profiler wrote no trace")?;
-        result_file::write_text(file, &String::from_utf8_lossy(&content))?;
+        result_file::write_text(file, &repair_trace(&content))?;
         Ok(operators)
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use torch_trace::{LINE_PREFIX, OperatorProfile, TraceError};
+pub use torch_trace::{OperatorProfile, TraceError, line_label, repair_trace};
 
 /// The spans of one thread, process or GPU stream. They may be nested.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

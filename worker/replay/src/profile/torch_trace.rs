@@ -15,7 +15,7 @@ use super::{LineCost, Span, Track, line_costs};
 use crate::protocol::OperatorCost;
 
 /// Begins the name of a span with which a graph marks the calls of one line of the model's code.
-pub const LINE_PREFIX: &str = "convoy::line ";
+const LINE_PREFIX: &str = "convoy::line ";
 
 /// The categories of the events that run on a CPU thread.
 const CPU_CATEGORIES: [&str; 4] = ["cpu_op", "user_annotation", "cuda_runtime", "cuda_driver"];
@@ -37,7 +37,7 @@ pub struct OperatorProfile {
     /// Costliest first: by GPU time if there is any, otherwise by CPU time.
     pub operators: Vec<OperatorCost>,
     /// The time of the operators, forward and backward, by the line that is marked with
-    /// [`LINE_PREFIX`].
+    /// [`line_label`].
     pub lines: Vec<LineCost>,
     pub tracks: Vec<Track>,
 }
@@ -128,7 +128,7 @@ impl OperatorProfile {
         let Trace {
             mut events,
             base_ns,
-        } = serde_json::from_str(&repair_names(json))?;
+        } = serde_json::from_str(&repair_trace(json))?;
         events.retain(|event| event.is_on_cpu() || event.is_on_gpu());
         // An event now comes after those that contain it.
         events.sort_by_key(|event| (event.start_ns(), Reverse(event.duration_ns())));
@@ -149,9 +149,18 @@ impl OperatorProfile {
     }
 }
 
-/// Replaces the quotes in the names of events, which the profiler does not escape. It writes each
-/// name on a line of its own, between the category and the process.
-fn repair_names(json: &[u8]) -> String {
+/// The name of the span with which a graph marks the calls of `line`. It has only printable ASCII,
+/// because the profiler renames any other span to "unknown".
+#[must_use]
+pub fn line_label(line: &str) -> String {
+    let is_unprintable = |character: char| character != ' ' && !character.is_ascii_graphic();
+    format!("{LINE_PREFIX}{}", line.replace(is_unprintable, "?"))
+}
+
+/// Makes the profiler's trace valid JSON, by escaping the quotes in the names of events. The
+/// profiler writes each name on a line of its own, between the category and the process.
+#[must_use]
+pub fn repair_trace(json: &[u8]) -> String {
     let mut repaired = String::new();
     for line in String::from_utf8_lossy(json).lines() {
         if let Some((head, rest)) = line.split_once(NAME_START)
@@ -159,7 +168,8 @@ fn repair_names(json: &[u8]) -> String {
             && head.contains(r#""ph": "X""#)
             && name.contains('"')
         {
-            let name = name.replace("\\\"", "'").replace('"', "'");
+            // A version of the profiler may have escaped them already.
+            let name = name.replace(r#"\""#, "\"").replace('"', r#"\""#);
             repaired.extend([head, NAME_START, &name, NAME_END, tail]);
         } else {
             repaired += line.trim_start();

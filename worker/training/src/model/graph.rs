@@ -6,7 +6,7 @@ use std::sync::PoisonError;
 
 use convoy_common::order::mix;
 use convoy_network::{AUXILIARY, BackboneSplit, Computation, NetworkDescription};
-use convoy_replay::profile::LINE_PREFIX;
+use convoy_replay::profile::line_label;
 use convoy_torch::{Program, TorchError};
 use tch::{TchError, Tensor};
 
@@ -51,7 +51,7 @@ impl Graph {
             };
             program.push_call(operator, &call.values, &last_uses)?;
             if let Some(Some(line)) = source_lines.next() {
-                program.label_call(&format!("{LINE_PREFIX}{line}"))?;
+                program.label_call(&line_label(line))?;
             }
         }
         if let Some(value_index) = computation.sample_losses {

@@ -78,11 +78,21 @@ fn line_of_a_graph_includes_its_backward_pass() {
 }
 
 #[test]
-fn name_with_unescaped_quotes_is_read() {
+fn name_with_unescaped_quotes_is_kept_in_valid_json() {
     let trace = r#"{"traceEvents": [{
         "ph": "X", "cat": "user_annotation", "name": "a "quoted" name", "pid": 5, "tid": 5,
         "ts": 1.5, "dur": 2
     }]}"#;
     let profile = OperatorProfile::read(trace.as_bytes()).unwrap();
-    assert_eq!(rows(&profile), ["a 'quoted' name 1 2 0"]);
+    assert_eq!(rows(&profile), [r#"a "quoted" name 1 2 0"#]);
+    let repaired = repair_trace(trace.as_bytes());
+    let parsed: Value = serde_json::from_str(&repaired).unwrap();
+    assert_eq!(parsed["traceEvents"][0]["name"], r#"a "quoted" name"#);
+    assert_eq!(repair_trace(repaired.as_bytes()), repaired);
+}
+
+#[test]
+fn label_of_a_line_has_only_characters_that_the_profiler_keeps() {
+    let label = line_label("größe.py:1: x\t= f(x)");
+    assert_eq!(label, "convoy::line gr??e.py:1: x?= f(x)");
 }
