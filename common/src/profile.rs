@@ -6,7 +6,7 @@ pub const DEFAULT_STEPS: u32 = 10;
 /// Further steps would only be cut from the timeline.
 pub const MAX_STEPS: u32 = 100;
 /// A recording ends with the step in which this time has passed, because PyTorch's profiler keeps
-/// every call in memory.
+/// every call in memory. A script's operators are not recorded for the rest of that step.
 pub const MAX_SECONDS: u64 = 10;
 /// The workers in one profile.
 pub const MAX_WORKERS: usize = 8;

@@ -2,13 +2,14 @@
 
 use convoy_replay::profile::SampledLines;
 
-/// How much [`crate::Engine::start_profile`] records of each operator.
+/// How much [`crate::Engine::start_profile`] records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProfileDetail {
-    /// Only its times, which affects training least.
-    Times,
-    /// Also the shapes of its inputs.
-    Shapes,
+    /// For a running job: only the operators' times. A script's step can be of any length, so its
+    /// recording may end within one.
+    Limited,
+    /// For a replay: all operators, with the shapes of their inputs.
+    Full,
 }
 
 /// Returns whether the worker is waiting for other workers at this moment.

@@ -62,8 +62,10 @@ def create_trial(checks: Checks) -> Trial:
     return Trial(checks)
 
 
-def start_profiler(on_gpu: bool, has_ranks: bool, with_shapes: bool) -> Profiler:
-    return Profiler(on_gpu, has_ranks, with_shapes)
+def start_profiler(
+    on_gpu: bool, has_ranks: bool, with_shapes: bool, max_seconds: int | None
+) -> Profiler:
+    return Profiler(on_gpu, has_ranks, with_shapes, max_seconds)
 
 
 def wait_for_batch(source: BatchSource) -> None:

@@ -16,6 +16,7 @@ use convoy_common::diagnostic::Diagnostic;
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Position, Rank, ShardIndex, StepIndex};
 use convoy_common::metrics::Metric;
+use convoy_common::profile::MAX_SECONDS;
 use convoy_common::spec::JobSpec;
 use convoy_data::{Fingerprint, Split};
 use convoy_engine::numerics::NumericsClass;
@@ -294,8 +295,10 @@ impl Engine for ScriptEngine {
     }
 
     fn start_profile(&mut self, detail: ProfileDetail) -> Result<(), EngineError> {
-        let with_shapes = detail == ProfileDetail::Shapes;
-        let profiler = calls::start_profiler(self.on_gpu, self.spec.has_ranks(), with_shapes)?;
+        let with_shapes = detail == ProfileDetail::Full;
+        let max_seconds = (detail == ProfileDetail::Limited).then_some(MAX_SECONDS);
+        let has_ranks = self.spec.has_ranks();
+        let profiler = calls::start_profiler(self.on_gpu, has_ranks, with_shapes, max_seconds)?;
         self.profiler = Some(profiler);
         Ok(())
     }

@@ -5,13 +5,16 @@ import sys
 import threading
 from pathlib import Path
 
+import pytest
 import torch
 from convoy_worker.diagnostics import profiler
 from convoy_worker.diagnostics.profiler import Profiler
 
+needs_limiter = pytest.mark.skipif(not profiler.HAS_GLOBAL_CONTROL, reason="needs torch 2.9")
 
-def start(has_ranks: bool = False) -> Profiler:
-    return Profiler(on_gpu=False, has_ranks=has_ranks, with_shapes=False)
+
+def start(has_ranks: bool = False, max_seconds: float | None = None) -> Profiler:
+    return Profiler(on_gpu=False, has_ranks=has_ranks, with_shapes=False, max_seconds=max_seconds)
 
 
 def operators(trace: Path) -> set[str]:
@@ -60,3 +63,47 @@ def test_rank_may_stop_the_recording_from_its_own_thread(tmp_path):
     assert was_stopped or torch.__version__ < "2.9"
     assert "aten::tanh" in operators(tmp_path / "trace.json")
     assert ("aten::sigmoid" in operators(tmp_path / "trace.json")) != was_stopped
+
+
+def finish_after_limit(recording: Profiler, trace: Path) -> str | None:
+    """Asserts that nothing is recorded once the limiter has ended."""
+    recording.limiter.join()
+    torch.ones(2).sigmoid()
+    limitation = recording.finish(str(trace))
+    assert "aten::sigmoid" not in operators(trace)
+    return limitation
+
+
+@needs_limiter
+def test_step_is_recorded_only_until_the_time_limit(tmp_path, capfd):
+    limitation = finish_after_limit(start(max_seconds=0), tmp_path / "trace.json")
+    assert limitation == "later operators were not recorded, because 0 s had passed"
+    assert "Toggling" not in capfd.readouterr().err
+
+
+@needs_limiter
+def test_recording_ends_when_the_process_has_grown_and_keeps_earlier_calls(tmp_path, monkeypatch):
+    monkeypatch.setattr(profiler, "MIN_SECONDS", 0)
+    monkeypatch.setattr(profiler, "MAX_GROWTH_MIB", 32)
+    recording = start(max_seconds=60)
+    torch.ones(2).tanh()
+    _ballast = b"x" * (64 << 20)
+    assert "had grown by 32 MiB" in finish_after_limit(recording, tmp_path / "trace.json")
+    assert "aten::tanh" in operators(tmp_path / "trace.json")
+
+
+def test_other_threads_record_nothing_while_the_profiler_stops(tmp_path, monkeypatch):
+    """If they did, they could write to memory that the profiler has freed."""
+    recording = start(has_ranks=True)
+    stop = recording.profile.__exit__
+
+    def stop_beside_a_thread(*arguments: None) -> None:
+        thread = threading.Thread(target=torch.ones(2).sigmoid)
+        thread.start()
+        thread.join()
+        stop(*arguments)
+
+    monkeypatch.setattr(recording.profile, "__exit__", stop_beside_a_thread)
+    torch.ones(2).tanh()
+    assert recording.finish(str(tmp_path / "trace.json")) is None
+    assert operators(tmp_path / "trace.json") & {"aten::tanh", "aten::sigmoid"} == {"aten::tanh"}

@@ -7,44 +7,117 @@ which takes seconds and would change the process in the middle of training.
 import contextlib
 import gc
 import os
+import threading
+import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, ClassVar
 
 import torch
 from torch.autograd import profiler
+from torch.profiler import ProfilerActivity
 
 from convoy_worker import patches
 
 # A log level that silences all messages of Kineto, the library behind the profiler.
 SILENT_LOG_LEVEL = "6"
 OWN_PROFILER = "the script runs PyTorch's profiler itself"
+# Whether one thread can control the recording of all others.
+HAS_GLOBAL_CONTROL = torch.__version__ >= "2.9"
+# The time that other threads get to leave the profiler's code before its state is freed.
+DRAIN_SECONDS = 0.05
+
+# The profiler keeps about 200 bytes for each call, and needs seven times as much when it stops. It
+# does not count the calls, so the growth of the process stands for them.
+MAX_GROWTH_MIB = 128
+# Activations on a CPU make the process grow too, so the growth is ignored for this long.
+MIN_SECONDS = 2
+CHECK_PERIOD_SECONDS = 0.1
 
 
 class Profiler:
     """Records from its creation until `finish`. A process can have only one active profiler, so
     this one gives way to the script's own.
+
+    With `max_seconds`, the recording ends after that time or when it takes too much memory, even
+    in the middle of a step.
     """
 
     active: ClassVar["Profiler | None"] = None
 
-    def __init__(self, on_gpu: bool, has_ranks: bool, with_shapes: bool) -> None:
+    def __init__(
+        self, on_gpu: bool, has_ranks: bool, with_shapes: bool, max_seconds: float | None
+    ) -> None:
         # Why the recording lacks some operators, if it does.
         self.limitation: str | None = None
         self.profile: Any = None
         self.patch = contextlib.ExitStack()
+        self.is_stopping = threading.Event()
+        self.limiter: threading.Thread | None = None
         if is_script_profiling():
             self.limitation = f"no operators were recorded, because {OWN_PROFILER}"
             return
-        self.profile = create_profile(on_gpu, has_ranks, with_shapes)
+        # Each rank runs on its own thread, and the limiter can only pause a global recording.
+        self.on_all_threads = has_ranks or HAS_GLOBAL_CONTROL
+        self.profile = create_profile(on_gpu, self.on_all_threads, with_shapes)
         self.profile.__enter__()
         self.patch = patches.PROFILER_START.wrap(stopping_active_profiler)
         Profiler.active = self
+        if max_seconds is not None and HAS_GLOBAL_CONTROL:
+            self.start_limiter(max_seconds)
+
+    def start_limiter(self, max_seconds: float) -> None:
+        try:
+            arguments = (max_seconds, resident_mib())
+            limiter = threading.Thread(target=self.enforce_limits, args=arguments, daemon=True)
+            limiter.start()
+        except (OSError, RuntimeError):
+            # The caller gets no profiler that it could stop.
+            self.stop()
+            raise
+        self.limiter = limiter
+
+    def enforce_limits(self, max_seconds: float, start_mib: float) -> None:
+        start = time.monotonic()
+        while not self.is_stopping.wait(CHECK_PERIOD_SECONDS):
+            seconds = time.monotonic() - start
+            if seconds >= max_seconds:
+                reason = f"{max_seconds} s had passed"
+            elif seconds >= MIN_SECONDS and resident_mib() - start_mib > MAX_GROWTH_MIB:
+                reason = f"the worker's memory had grown by {MAX_GROWTH_MIB} MiB"
+            else:
+                continue
+            self.pause()
+            self.note_early_end(reason)
+            return
+
+    def note_early_end(self, reason: str) -> None:
+        if self.limitation is None:
+            self.limitation = f"later operators were not recorded, because {reason}"
+
+    def pause(self) -> None:
+        """Records no further operators. CUDA's tracing goes on, but limits its own buffers."""
+        activities = [ProfilerActivity.CPU]
+        if self.profile.use_device is None:
+            # Unless these are named too, torch warns about GPU events even without a GPU.
+            activities += [ProfilerActivity.CUDA, ProfilerActivity.XPU]
+        self.profile.toggle_collection_dynamic(False, activities)
 
     def stop(self) -> None:
-        if Profiler.active is self:
-            self.profile.__exit__(None, None, None)
-            self.patch.close()
-            Profiler.active = None
+        """On a GPU, this waits for the kernels that have been launched."""
+        if Profiler.active is not self:
+            return
+        self.is_stopping.set()
+        if self.limiter is not None:
+            self.limiter.join()
+        if self.on_all_threads:
+            # The process crashes if another thread, such as the one that reads ahead, records an
+            # operator while the profiler stops. torch offers no way to wait for those threads.
+            self.pause()
+            time.sleep(DRAIN_SECONDS)
+        self.profile.__exit__(None, None, None)
+        self.patch.close()
+        Profiler.active = None
 
     def finish(self, trace: str) -> str | None:
         """Writes the trace as JSON for Perfetto. Returns why it lacks operators, if it does."""
@@ -62,7 +135,7 @@ def stop_early(reason: str) -> None:
     # Older versions of torch refuse this on a rank's thread. `finish` then stops the profiler.
     with contextlib.suppress(RuntimeError):
         active.stop()
-        active.limitation = f"later operators were not recorded, because {reason}"
+        active.note_early_end(reason)
 
 
 def stopping_active_profiler(_name: str, start: Callable[..., None]) -> Callable[..., None]:
@@ -85,7 +158,7 @@ def is_script_profiling() -> bool:
     return bool(torch.autograd._profiler_enabled())
 
 
-def create_profile(on_gpu: bool, has_ranks: bool, with_shapes: bool) -> Any:
+def create_profile(on_gpu: bool, on_all_threads: bool, with_shapes: bool) -> Any:
     if not on_gpu:
         # A CUDA build of torch would report the missing driver as an error.
         os.environ.setdefault("KINETO_LOG_LEVEL", SILENT_LOG_LEVEL)
@@ -94,12 +167,16 @@ def create_profile(on_gpu: bool, has_ranks: bool, with_shapes: bool) -> Any:
         "use_kineto": True,
         "record_shapes": with_shapes,
     }
-    if has_ranks:
-        # Each of a worker's ranks runs on its own thread. Older versions of torch lack this option,
-        # and record only the current thread.
+    if on_all_threads:
+        # Older versions of torch lack this option, and record only the current thread.
         with contextlib.suppress(TypeError):
             options["experimental_config"] = torch.profiler._ExperimentalConfig(
                 profile_all_threads=True
             )
     create: Callable[..., Any] = profiler.profile
     return create(**options)
+
+
+def resident_mib() -> float:
+    pages = int(Path("/proc/self/statm").read_text().split()[1])
+    return pages * os.sysconf("SC_PAGE_SIZE") / 2**20

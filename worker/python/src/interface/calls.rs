@@ -80,7 +80,12 @@ functions! {
         fn create_checks(replica: &Replica) -> Checks;
         fn create_handover(replica: &Replica) -> Handover;
         fn create_trial(checks: &Checks) -> Trial;
-        fn start_profiler(on_gpu: bool, has_ranks: bool, with_shapes: bool) -> Profiler;
+        fn start_profiler(
+            on_gpu: bool,
+            has_ranks: bool,
+            with_shapes: bool,
+            max_seconds: Option<u64>,
+        ) -> Profiler;
         fn wait_for_batch(source: &BatchSource);
     }
     mod "data.datasets" {

@@ -22,8 +22,6 @@ use tempfile::TempDir;
 use super::training::Training;
 use super::{Event, EventSender};
 
-pub(super) use summary::read_trace;
-
 const MAX_DURATION: Duration = Duration::from_secs(MAX_SECONDS);
 /// The name of the operators' trace in its temporary folder.
 const TRACE_FILE: &str = "trace.json";
@@ -154,7 +152,7 @@ impl Training {
     /// Returns the folder for the trace.
     fn start_operators(&mut self) -> anyhow::Result<TempDir> {
         let folder = TempDir::with_prefix("convoy-profile-")?;
-        self.loaded.engine.start_profile(ProfileDetail::Times)?;
+        self.loaded.engine.start_profile(ProfileDetail::Limited)?;
         Ok(folder)
     }
 

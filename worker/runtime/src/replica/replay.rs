@@ -18,6 +18,7 @@ use convoy_inputs::Progress;
 use convoy_membership::Agenda;
 use convoy_replay::diagnosis::Diagnosis;
 use convoy_replay::inspection::{InspectionRequest, layer_sizes};
+use convoy_replay::profile::OperatorProfile;
 use convoy_replay::protocol::{
     self, METRIC_PREFIX, OperatorCost, PartDigest, Reply, Request, StateComparison, StepInspection,
 };
@@ -101,8 +102,10 @@ impl Replay {
     fn finish_profile(&mut self, trace: &Path) -> anyhow::Result<Vec<OperatorCost>> {
         if let Some(limitation) = self.loaded.engine.finish_profile(trace)? {
             ensure!(trace.exists(), limitation);
+            tracing::warn!("{limitation}");
         }
-        Ok(super::profiling::read_trace(trace)?.operators)
+        // The trace may be of any size, since there is no job here whose memory it could take.
+        Ok(OperatorProfile::read(&std::fs::read(trace)?)?.operators)
     }
 
     /// Returns the last reply to `request`, and passes earlier ones to `send`.
@@ -137,7 +140,7 @@ impl Replay {
             }
             Request::StartProfile => {
                 self.enter_step()?;
-                self.loaded.engine.start_profile(ProfileDetail::Shapes)?;
+                self.loaded.engine.start_profile(ProfileDetail::Full)?;
                 Reply::Done
             }
             Request::FinishProfile { trace } => Reply::Profiled(self.finish_profile(&trace)?),

@@ -68,7 +68,7 @@ pub(super) fn summarize(profile: ActiveProfile, duration: Duration) -> v1::Recor
     recording
 }
 
-pub(in crate::replica) fn read_trace(path: &Path) -> anyhow::Result<OperatorProfile> {
+fn read_trace(path: &Path) -> anyhow::Result<OperatorProfile> {
     let metadata = fs::metadata(path).context("PyTorch's profiler wrote no trace")?;
     let bytes = metadata.len();
     ensure!(
