@@ -116,8 +116,8 @@ fn waiting_note(profile: &Profile) -> Diagnostic {
     let pending = profile.workers.iter().filter(|one| one.is_recording());
     let workers = id_ranges(&Vec::from_iter(pending.map(|one| one.worker)));
     Diagnostic::note(format!(
-        "still waiting for the recording of worker {workers}; it begins after the current step or \
-         evaluation"
+        "still waiting for the recording of worker {workers}; it begins with the job's next \
+         step, and takes at least one step"
     ))
 }
 

@@ -90,7 +90,10 @@ pub(crate) enum LeaderError {
     CleanupFailed(String),
     #[error("{0}")]
     ProfileNotStarted(Box<Diagnostic>),
-    #[error("the leader has no profile of job {job}; profiles are lost when the leader changes")]
+    #[error(
+        "the leader has no profile of job {job}; it keeps only a few recent ones, and none from an \
+         earlier leader; record one with `convoy profile {job}`"
+    )]
     NoProfile { job: JobId },
     #[error("no fault was injected on node {node}: {reason}")]
     FaultNotInjected { node: NodeId, reason: String },
