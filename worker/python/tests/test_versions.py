@@ -23,8 +23,8 @@ def test_claimed_versions_are_those_that_the_long_tests_install(end):
 
 
 def test_manual_states_the_claimed_versions():
-    manual = (ROOT / "docs/reference/python.md").read_text()
-    for name, oldest, newest in LIBRARIES[:4]:
+    manual = (ROOT / "docs/reference/compatibility.md").read_text()
+    for name, oldest, newest in LIBRARIES[:7]:
         assert f"| {name} | {versions.to_text(oldest)} | {versions.to_text(newest)} |" in manual
 
 

@@ -57,7 +57,7 @@ pub(super) const TABLE: &Table<Tests> = &[
     ("deploy/kubernetes/", &[Crate("xtask")]),
     ("deploy/python/", &[Whole(Compat)]),
     ("deploy/", &[]),
-    ("docs/reference/python.md", &[CLI, Whole(Python)]),
+    ("docs/reference/compatibility.md", &[CLI, Whole(Python)]),
     ("docs/", &[CLI]),
     ("proto/", &[COORDINATOR, AGENT, Whole(Compat), Whole(Simulation)]),
     ("pyproject.toml", &[Crate("xtask"), Whole(Python)]),
