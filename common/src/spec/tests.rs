@@ -159,7 +159,7 @@ fn a_missing_key_is_shown_at_its_table() {
 error: job.toml:17:1: training.epochs: this key is missing [invalid-value]
   17 | [training]
      | ^^^^^^^^^^
-  hint: add it; the manual says: Passes over the training split. `steps` overrides this.";
+  hint: add it; the manual says: Passes over the training split. Not required if `steps` is set.";
     assert_eq!(errors.render(), expected);
 }
 

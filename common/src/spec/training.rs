@@ -21,15 +21,15 @@ const DEFAULT_EVALUATIONS: u32 = 10;
 #[serde(deny_unknown_fields)]
 #[schemars(extend("if" = {"required": ["steps"]}, "else" = {"required": ["epochs"]}))]
 pub struct TrainingSpec {
-    /// Passes over the training split. `steps` overrides this.
+    /// Passes over the training split. Not required if `steps` is set.
     // May be omitted if `steps` is set: `derive_epochs` then computes the number of epochs.
     #[serde(default)]
     #[schemars(!default)]
     #[garde(range(min = 1, max = MAX_EPOCHS))]
     pub epochs: u32,
-    /// Train for this many steps of exactly `global_batch` samples (but see `drop_last`). Wherever
-    /// Convoy counts epochs, an epoch is then `evaluate_every_steps` steps. Default: train for
-    /// `epochs`.
+    /// Train for this many steps of exactly `global_batch` samples (but see `drop_last`), whatever
+    /// `epochs` is. Wherever Convoy counts epochs, an epoch is then `evaluate_every_steps` steps.
+    /// Default: train for `epochs`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_STEPS))]
     pub steps: Option<u32>,
@@ -130,8 +130,9 @@ pub struct TrainingSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.0001, max = 1.0))]
     pub adversarial_epsilon: Option<f64>,
-    /// Threads per worker that read, decode and augment images. Default: 1; on a GPU, the worker's
-    /// CPUs minus one (1 to 16) if images are decoded or augmented on the CPU.
+    /// Threads per worker that read, decode and augment images, or a script's loader processes.
+    /// Default: 1; on a GPU, the worker's CPUs minus one (1 to 16) if samples are loaded, decoded
+    /// or augmented on the CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 256))]
     pub data_threads: Option<u32>,
@@ -142,13 +143,14 @@ pub struct TrainingSpec {
     #[garde(range(min = 0, max = 10_000_000))]
     pub image_cache_mb: Option<u32>,
     /// Recompute most activations in the backward pass instead of storing them. Uses less memory
-    /// and more time, with the same result.
+    /// and more time. The result is the same, except with `reproducibility = "fast"` on GPUs. Not
+    /// for scripts.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub recompute: bool,
     /// Split the network into this many stages, on GPUs of one node. A worker takes one slot per
-    /// stage. This adds memory, not speed. Default: 1.
+    /// stage. This adds memory, not speed. Not for scripts. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_GPUS_PER_WORKER))]
     pub gpus_per_worker: Option<u32>,
