@@ -65,6 +65,10 @@ fn render_table(section: &Value) -> String {
 
 fn is_required(section: &Value, name: &str) -> bool {
     // `else` has the tables that are required without `[command]` and `[python]`.
+    // `epochs` is there too, but `steps` can replace it.
+    if name == "epochs" && section["if"]["required"][0] == "steps" {
+        return false;
+    }
     let otherwise = &section["else"];
     let lists = [
         &section["required"],
