@@ -1,6 +1,10 @@
-//! Runs the commands of the tutorial as they stand on its page, and checks the results that it
-//! promises.
+//! Runs the commands of the first tutorial as they stand on its page, and checks the results that
+//! it promises.
 
+mod lightning;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -53,9 +57,14 @@ fn create_clone(parent: &Path) -> PathBuf {
     clone
 }
 
-/// Runs `script` in `clone`, awaits it with `wait`, and returns its output. Every command must
-/// succeed.
-fn run_script(clone: &Path, script: &str, wait: fn(Run) -> RunOutcome) -> String {
+/// Runs `script` in `folder` with the extra environment `variables`, awaits it with `wait`, and
+/// returns its output. Every command must succeed.
+fn run_script(
+    folder: &Path,
+    script: &str,
+    variables: &BTreeMap<String, OsString>,
+    wait: fn(Run) -> RunOutcome,
+) -> String {
     let path = format!(
         "{}:{}",
         binary("convoy").parent().unwrap().display(),
@@ -69,10 +78,11 @@ fn run_script(clone: &Path, script: &str, wait: fn(Run) -> RunOutcome) -> String
     let mut shell = Command::new("bash");
     shell
         .args(["-eo", "pipefail", "-c", &format!("exec 2>&1\n{script}")])
+        .envs(variables)
         .env("PATH", path)
         .env("CONVOY_COORDINATORS", format!("http://{address}"))
-        .current_dir(clone);
-    let outcome = wait(Run::start(shell, clone));
+        .current_dir(folder);
+    let outcome = wait(Run::start(shell, folder));
     assert_eq!(outcome.code, Some(0), "{}", outcome.text);
     outcome.text
 }
@@ -113,7 +123,8 @@ fn tutorial_ends_with_the_same_weights_after_a_killed_worker() {
     let clone = create_clone(folder.path());
     SMALL_DATASET.write(&clone.join(DATASET)).unwrap();
     let without_onnx = command_blocks().filter(|block| !block.contains(".onnx"));
-    let output = run_script(&clone, &String::from_iter(without_onnx), Run::wait);
+    let script = String::from_iter(without_onnx);
+    let output = run_script(&clone, &script, &BTreeMap::new(), Run::wait);
     assert_promised_results(&clone, &output);
 }
 
@@ -129,7 +140,8 @@ fn long_tutorial_learns_fashion_mnist_and_exports_onnx() {
     let folder = TestFolder::new();
     let clone = create_clone(folder.path());
     symlink(repository().join(DATASET), clone.join(DATASET)).unwrap();
-    let output = run_script(&clone, &String::from_iter(command_blocks()), Run::wait_long);
+    let script = String::from_iter(command_blocks());
+    let output = run_script(&clone, &script, &BTreeMap::new(), Run::wait_long);
     assert_promised_results(&clone, &output);
     assert!(clone.join("../first-job/clothes.onnx").is_file());
     // Only `convoy evaluate` begins a line with this word.

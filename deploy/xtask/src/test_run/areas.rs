@@ -109,7 +109,7 @@ impl Area {
                 "python::compiled python::logged_values python::reports python::spares"
             }
             Self::Ranks => "python::ranks",
-            Self::Trainers => "python::frameworks python::trainers",
+            Self::Trainers => "python::frameworks python::trainers tutorial::lightning",
             Self::Benchmarks => "benchmarks",
             Self::Gpu => {
                 "allocation built_in_tasks checks faults forks gallery health inference not_finite \

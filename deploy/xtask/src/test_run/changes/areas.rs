@@ -160,6 +160,7 @@ pub(super) const TABLE: &Table<Area> = &[
     ("deploy/python/", &[Launch, Monitoring]),
     ("deploy/xtask/src/python.rs", &[Networks, Launch, Monitoring, Scripts, Trainers]),
     ("deploy/", &[]),
+    ("docs/tutorial/lightning-script.md", &[Trainers]),
     ("docs/tutorial/", &[Training]),
     ("docs/", &[]),
     ("proto/", &[Training, Recovery, Coordinators, Checkpoints, Commands]),
