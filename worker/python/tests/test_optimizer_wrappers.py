@@ -147,3 +147,14 @@ def optimizer(model, steps):
 def test_sharded_optimizer_that_has_no_ordinary_equal_is_refused(project, kind, option, phrase):
     with pytest.raises(ScriptFailed, match=phrase):
         Group(project.linear(SHARDED_SETUP.format(kind=kind, option=option)))
+
+
+@pytest.mark.skipif(torch.__version__ < "2.6", reason="torch has no public fully_shard")
+def test_sharded_model_is_refused_by_name(project):
+    code = """
+def setup(device):
+    from torch.distributed.fsdp import fully_shard
+    model = fully_shard(nn.Sequential(nn.Linear(8, 4)))
+    return {"model": model, "sgd": torch.optim.SGD(model.parameters(), lr=0.2)}"""
+    with pytest.raises(ScriptFailed, match=r"the parameter model\.0\.weight is sharded"):
+        Group(project.linear(code))

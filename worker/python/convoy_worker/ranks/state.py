@@ -35,6 +35,7 @@ from convoy_worker.state.format import MODEL_PREFIX, check_dtypes, check_shapes,
 from convoy_worker.state.optimization import load_optimizer, parameters_of
 from convoy_worker.state.optimizer_wrappers import is_optimizer
 from convoy_worker.state.quantizers import prepare_quantized_modules
+from convoy_worker.state.sharded_model import refuse_sharded_parameters
 from convoy_worker.tensors.packing import Tensors, is_expanded, storage_address
 
 
@@ -91,7 +92,8 @@ class RankState:
         self.modules = {
             "" if is_single else f"{path}.": unwrapped(module) for path, module in modules.items()
         }
-        for module in modules.values():
+        for path, module in modules.items():
+            refuse_sharded_parameters(path, module)
             prepare_quantized_modules(module)
         # The latest result of `members`.
         self.listed_members = Members(self.modules, self.parameters)
