@@ -34,7 +34,7 @@ class TrainerCopier:
         """
         self.roots = roots
         self.reachable = Reachable(roots, shared)
-        self.data_settings = script and DataSettings(script, self.reachable.data)
+        self.data_settings = DataSettings(script, self.reachable.data) if script else None
         listed: dict[str, Variable] = {}
         for use in self.reachable.uses:
             # A function that defines a class may have been called twice.
