@@ -7,17 +7,17 @@ use harness::{Run, TestBench, eventually};
 use crate::gpus::Gpus;
 use crate::python::on_stand_in;
 
-/// Profiles the endless run of `job`, and then pauses it.
+/// Profiles the endless run of `job`, and then interrupts it.
 fn assert_profile_has_operators(bench: &TestBench, job: &str, run: Run, work_dir: &str) {
     let job = format!("{job} --work-dir {work_dir}");
     eventually("a profile is recorded", || {
         let output = bench.command(&format!("profile {job}")).output().unwrap();
         String::from_utf8_lossy(&output.stdout).contains("OPERATOR")
     });
-    bench.expect(&format!("pause {job}"), 0, "");
+    harness::signal(run.pid(), "INT");
     let outcome = run.wait();
-    assert_eq!(outcome.code, Some(0), "{}", outcome.text);
-    assert!(!outcome.text.contains("lost"), "{}", outcome.text);
+    assert_eq!(outcome.code, Some(130), "{}", outcome.text);
+    assert!(!outcome.text.contains("generation 2"), "{}", outcome.text);
 }
 
 #[test]
