@@ -104,7 +104,7 @@ describe('an open page', { concurrency: 3 }, () => {
     fixture.turn('electing');
     await page.getByText('Coordinator 1 has no leader').waitFor();
     assert.equal(await page.getByText('tolerates one failure').count(), 0);
-    for (const [path, words] of [['/', '3 coordinators'], ['/jobs', JOB], [`/jobs/${JOB}`, 'Full-speed steps'], ['/nodes/gpu-01', 'Unknown, because the agent on this node is not connected.']]) {
+    for (const [path, words] of [['/', '3 coordinators'], ['/jobs', JOB], [`/jobs/${JOB}`, 'was productive'], ['/nodes/gpu-01', 'Unknown, because the agent on this node is not connected.']]) {
       await page.goto(path);
       await page.getByText(words).first().waitFor();
       await page.getByText('The cluster has no leader.').waitFor();
