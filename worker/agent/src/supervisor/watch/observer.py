@@ -11,6 +11,7 @@ import contextlib
 import faulthandler
 import gc
 import json
+import mmap
 import os
 import signal
 import sys
@@ -30,6 +31,7 @@ MAX_SPEED_AGE_S = 10
 # These keep a report far below the size that the supervisor reads.
 MAX_THREADS = 16
 MAX_FRAMES = 100
+COUNTER_BYTES = 8
 # A stack with one of these files is inside a compilation.
 COMPILER_FILES = ("/torch/_dynamo/convert_frame.py", "/torch/_inductor/compile_fx.py")
 
@@ -55,6 +57,7 @@ class Observer:
         self.recent_steps: deque[Step] = deque(maxlen=SPEED_SAMPLES)
         self.last_sample = (0, "")
         self.moves = 0
+        self.counter = create_counter(f"{self.path}.steps")
         self.offer_dumps()
         # Unlike a `threading.Thread`, this is not among the threads that the program can list.
         _thread.start_new_thread(self.report_forever, ())
@@ -78,6 +81,7 @@ class Observer:
         if not self.optimizers or id(optimizer) in self.optimizers:
             self.optimizers.clear()
             self.last_step = Step(self.last_step.number + 1, time.monotonic())
+            self.counter[:] = self.last_step.number.to_bytes(COUNTER_BYTES, "little")
             self.training_thread = _thread.get_ident()
         self.optimizers.add(id(optimizer))
 
@@ -135,6 +139,17 @@ class Observer:
         finally:
             os.close(file)
         os.replace(f"{self.path}.new", f"{self.path}.json")
+
+
+def create_counter(path: str) -> mmap.mmap | bytearray:
+    """Memory that the supervisor can read as a file, even while C code holds the GIL."""
+    try:
+        with open(path, "w+b", buffering=0) as file:
+            # Without its page, the file would cause a SIGBUS once the folder is full.
+            file.write(bytes(COUNTER_BYTES))
+            return mmap.mmap(file.fileno(), COUNTER_BYTES)
+    except (OSError, ValueError):
+        return bytearray(COUNTER_BYTES)
 
 
 def format_stacks() -> dict[int, str]:

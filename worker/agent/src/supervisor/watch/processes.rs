@@ -1,5 +1,6 @@
 //! Reads what the observers of a watched command have written: for each process `PID.json` with its
-//! report, and on request `PID.dump` with the output of Python's `faulthandler`.
+//! report, `PID.steps` with its count of steps, and on request `PID.dump` with the output of
+//! Python's `faulthandler`.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
@@ -38,6 +39,7 @@ pub(super) fn read_all(folder: &Path) -> Vec<Process> {
     for process in entries.filter_map(|entry| Process::read(entry.path())) {
         if !process.is_running() {
             let _ = fs::remove_file(process.dump_file());
+            let _ = fs::remove_file(process.counter_file());
             let _ = fs::remove_file(&process.report_file);
         } else if processes.len() < MAX_PROCESSES {
             processes.push(process);
@@ -93,11 +95,29 @@ impl Process {
     /// `None` unless the file is a report.
     fn read(report_file: PathBuf) -> Option<Self> {
         let name = report_file.file_name()?.to_str()?;
-        Some(Self {
+        let mut process = Self {
             pid: name.strip_suffix(".json")?.parse().ok()?,
             report: serde_json::from_str(&read_text(&report_file)?).ok()?,
             report_file,
-        })
+        };
+        // The last report of a silent process lacks the steps that followed it.
+        if process.is_silent()
+            && let Some(steps) = process.read_counter()
+        {
+            process.report.steps = process.report.steps.max(steps);
+        }
+        Some(process)
+    }
+
+    fn read_counter(&self) -> Option<u64> {
+        let mut bytes = [0; size_of::<u64>()];
+        let mut file = File::open(self.counter_file()).ok()?;
+        file.read_exact(&mut bytes).ok()?;
+        Some(u64::from_le_bytes(bytes))
+    }
+
+    fn counter_file(&self) -> PathBuf {
+        self.report_file.with_extension("steps")
     }
 
     fn is_running(&self) -> bool {
