@@ -211,8 +211,8 @@ def model():
         .start(&format!("run {} --workers 1", spec.display()));
     wait_for_step(&job.bench, "tiny-1");
     let profile = job.bench.json("profile tiny-1");
-    job.expect("pause tiny-1 --work-dir .convoy", 0, &[]);
-    assert_eq!(run.wait().code, Some(0));
+    harness::signal(run.pid(), "INT");
+    assert_eq!(run.wait().code, Some(130));
     assert!(
         costliest(&profile, 0, "lines").contains("self.mix(features)"),
         "{profile:#}"

@@ -27,7 +27,7 @@ fn assert_waits_are_lost_time(flags: &str) {
     let Some(job) = ScriptJob::tiny(DELAYS) else {
         return;
     };
-    std::fs::create_dir(job.path("data")).unwrap();
+    std::fs::create_dir_all(job.path("data")).unwrap();
     let command = format!(
         "run train.toml --summary summary.json --workers 2 --set training.epochs=2 {flags}"
     );
