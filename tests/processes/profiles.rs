@@ -65,6 +65,18 @@ fn costliest<'a>(profile: &'a Value, index: usize, list: &str) -> &'a str {
     name.unwrap_or_else(|| panic!("no {list} in {profile:#}"))
 }
 
+/// Unlike `ScriptJob::expect`, this does not wait for the end of the run.
+fn profile_text(job: &ScriptJob, flags: &str, phrases: &[&str]) -> String {
+    let mut command = job.bench.command(&format!("profile train-1 {flags}"));
+    let output = command.output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.success(), "{text}");
+    for phrase in phrases {
+        assert!(text.contains(phrase), "{text}");
+    }
+    text
+}
+
 fn count_spans(trace: &Value, name_part: &str) -> usize {
     let events = trace["traceEvents"].as_array().unwrap().iter();
     let names = events.filter_map(|event| event["name"].as_str());
@@ -108,9 +120,8 @@ fn profile_names_the_line_of_a_sleeping_loader_and_of_a_slow_worker_and_changes_
         "{profile:#}"
     );
     let phrases = ["worker 1 on ", "time.sleep(0.2)", "OPERATOR", "Perfetto"];
-    let text = job.expect("profile train-1 --worker 1 --steps 2", 0, &phrases);
+    let text = profile_text(&job, "--worker 1 --steps 2", &phrases);
     assert!(!text.contains("worker 0"), "{text}");
-    println!("{text}");
     assert_undisturbed(&job, run);
     job.expect("profile train-1", 1, &["convoy replay train-1 --profile"]);
 }
@@ -151,7 +162,7 @@ torch.autograd.profiler.profile.export_chrome_trace = export_badly";
         "the disk is full",
         "sleep(0.3)",
     ];
-    job.expect("profile train-1 --worker 0 --steps 2", 0, &phrases);
+    profile_text(&job, "--worker 0 --steps 2", &phrases);
     assert_undisturbed(&job, run);
 }
 
