@@ -42,21 +42,46 @@ fn classifier_exports_to_onnx_and_incompatible_flags_are_rejected() {
     bench.expect("export tiny-1 -o a.onnx", 1, "already exists");
 }
 
-#[test]
-fn environment_without_a_library_is_told_to_install_it_without_replacing_torch() {
-    let Some(python) = python() else { return };
+/// Creates the environment `venv`, in which `module` is replaced by `code`.
+fn bench_with_module(module: &str, code: &str) -> Option<TestBench> {
+    let python = python()?;
     let bench = TestBench::new();
     let bin = bench.folder.path().join("venv/bin");
     fs::create_dir_all(&bin).unwrap();
-    fs::write(bin.join("timm.py"), "raise ImportError").unwrap();
+    fs::write(bin.join(format!("{module}.py")), code).unwrap();
     let path = bin.display();
     let wrapper = format!("#!/bin/sh\nPYTHONPATH={path}:$PYTHONPATH exec {python} \"$@\"\n");
     fs::write(bin.join("python3"), wrapper).unwrap();
     fs::set_permissions(bin.join("python3"), fs::Permissions::from_mode(0o755)).unwrap();
+    Some(bench)
+}
+
+#[test]
+fn environment_without_a_library_is_told_to_install_it_without_replacing_torch() {
+    let Some(bench) = bench_with_module("timm", "raise ImportError") else {
+        return;
+    };
     bench.expect(
         "model export timm:resnet18 --untrained -o net.graph --python venv",
         1,
         "-m pip install torch==2.11.0 timm",
+    );
+}
+
+#[test]
+fn model_whose_image_processor_cannot_be_imported_gets_no_default_normalisation() {
+    let transformers = "
+from unittest.mock import Mock
+logging = AutoConfig = AutoModelForImageClassification = Mock()
+AutoImageProcessor = Mock()
+AutoImageProcessor.from_pretrained.side_effect = ImportError('requires the PIL library')";
+    let Some(bench) = bench_with_module("transformers", transformers) else {
+        return;
+    };
+    bench.expect(
+        "model export hf:owner/name --untrained -o net.graph --python venv",
+        1,
+        "-m pip install torch==2.11.0 pillow torchvision",
     );
 }
 

@@ -140,7 +140,10 @@ def from_hugging_face(name: str, classes: int | None, trained: bool, _channels: 
 def hugging_face_images(transformers: Any, name: str) -> Images:
     try:
         processor = transformers.AutoImageProcessor.from_pretrained(name)
-    except (ImportError, OSError, ValueError):  # Not every model says how its images are prepared.
+    except ImportError as error:
+        reason = " ".join(str(error).split())
+        refuse(f"the image size and normalisation of {name} can't be read ({reason}); {install_cure('pillow torchvision')}")
+    except (OSError, ValueError):  # Not every model says how its images are prepared.
         return Images()
     size = dict(getattr(processor, "crop_size", None) or processor.size)
     shorter = dict(processor.size).get("shortest_edge")
@@ -157,11 +160,13 @@ def library(name: str) -> Any:
         return importlib.import_module(name)
     except ImportError as error:
         package = name.partition(".")[0]
-        # Without the version, pip may replace torch with one that the exporter refuses.
-        pinned_torch = f"torch=={__version__.partition('+')[0]}"
-        refuse(
-            f"{package} is not installed for {sys.executable} ({error}); run `{sys.executable} -m pip install {pinned_torch} {package}`, or choose another Python with --python"
-        )
+        refuse(f"{package} is not installed for {sys.executable} ({error}); {install_cure(package)}")
+
+
+def install_cure(packages: str) -> str:
+    # Without the version, pip may replace torch with one that the exporter refuses.
+    pinned_torch = f"torch=={__version__.partition('+')[0]}"
+    return f"run `{sys.executable} -m pip install {pinned_torch} {packages}`, or choose another Python with --python"
 
 
 def made(make: Callable[[], Any], name: str) -> Any:
