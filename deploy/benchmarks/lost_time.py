@@ -32,6 +32,8 @@ CAUSES = {
     "kill": ["missing_workers", "recovery", "waiting"],
     "checkpoints": ["checkpoints"],
 }
+# These losses are small in each step, so they need more steps to outweigh the start-up.
+STEP_FACTORS = {"kill": 2, "checkpoints": 8}
 # The cases of each form of job: scripts without and with ranks, and a built-in network.
 FORMS = {"loss": list(CAUSES), "ranks": list(CAUSES), "graph": ["loader"]}
 SPEC = """name = "lost"
@@ -146,8 +148,7 @@ def run_script(case: str, form: str, arguments: argparse.Namespace, folder: Path
     (folder / "notes").mkdir()
     project = folder / "project"
     shutil.copy(Path(__file__).with_name("lost_time_script.py"), project)
-    # A missing worker only doubles a step's time, so it needs more steps to outweigh the start-up.
-    steps = 2 * arguments.steps if case == "kill" else arguments.steps
+    steps = STEP_FACTORS.get(case, 1) * arguments.steps
     spec = SPEC.format(
         case=case,
         ranks=json.dumps(form == "ranks"),
