@@ -92,8 +92,8 @@ def main() -> None:
         "--min-workers",
         type=int,
         choices=[1, 2],
-        default=2,
-        help="with 1, the other worker trains on, and the replacement joins between two steps",
+        default=1,
+        help="with 2, the other worker waits for the replacement instead of training on",
     )
     parser.add_argument("--verbose", action="store_true", help="show each run's output")
     arguments = parser.parse_args()
