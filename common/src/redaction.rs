@@ -8,7 +8,7 @@ use serde_json::Value;
 const HIDDEN: &str = "(hidden)";
 /// Replaces every value of `[env]` in a [`masked_spec`]. No valid spec has this value.
 pub const MASK: &str = "(masked)";
-/// Name suffixes that mark a variable as secret, as in `HF_TOKEN` or `AWS_SECRET_ACCESS_KEY`.
+/// Name suffixes that mark a variable as secret, as in `HF_TOKEN` or `PGPASSWORD`.
 const SECRET_SUFFIXES: [&str; 4] = ["TOKEN", "KEY", "SECRET", "PASSWORD"];
 /// Separates several paths or URLs in one value of a spec, as in WebDataset.
 pub(crate) const LIST_SEPARATOR: &str = "::";
@@ -47,8 +47,8 @@ pub fn redacted_spec(json: &str) -> Option<String> {
     redact_addresses(&mut sanitized);
     let variables = sanitized.get_mut("env").and_then(Value::as_object_mut);
     for (name, value) in variables.into_iter().flatten() {
-        let suffix = name.rsplit('_').next().unwrap_or_default();
-        if SECRET_SUFFIXES.contains(&&*suffix.to_uppercase()) {
+        let name = name.to_uppercase();
+        if SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
             *value = HIDDEN.into();
         }
     }
@@ -141,8 +141,8 @@ mod tests {
         let spec = |query: &str, token: &str| {
             let data =
                 json!({"train": format!("https://example.com/a.tar{query}"), "test_share": 0.1});
-            let env =
-                json!({"HF_TOKEN": token, "AWS_SECRET_ACCESS_KEY": token, "HF_TOKEN_PATH": "a"});
+            let env = json!({"HF_TOKEN": token, "AWS_SECRET_ACCESS_KEY": token, "PGPASSWORD": token,
+                "HF_TOKEN_PATH": "a"});
             json!({"data": data, "env": env}).to_string()
         };
         assert_eq!(
