@@ -221,9 +221,9 @@ pub struct ElasticSpec {
     /// has to exceed the longest single call, such as a compilation or a script's `summarize`.
     #[garde(range(min = 1, max = 86_400))]
     pub step_timeout_s: u32,
-    /// Replace a hung worker [within seconds](failures.md#learned-timeouts), after a timeout that
-    /// follows from the job's own steps. `step_timeout_s` is then the upper limit. `convoy new`
-    /// writes this key.
+    /// Replace a hung worker [sooner](failures.md#learned-timeouts), after a timeout that follows
+    /// from the job's own steps. `step_timeout_s` is then the upper limit. `convoy new` writes this
+    /// key.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]

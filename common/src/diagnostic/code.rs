@@ -70,11 +70,11 @@ codes! {
     MISSING_PROGRAM = "missing-program";
     /// GPUs were requested, but there are too few that work.
     NO_GPU = "no-gpu";
-    /// The machine has too few CPUs, or too little memory or disk space.
+    /// The machine is short of a resource, such as CPUs, memory or disk space.
     MACHINE_RESOURCES = "machine-resources";
     /// An address or interface is unusable, slow or unprotected.
     NETWORK_SETUP = "network-setup";
-    /// The nodes of a Slurm or `--nnodes` run did not meet, or don't match.
+    /// The nodes of a Slurm or `--nnodes` run did not meet, don't match, or are poorly set up.
     ALLOCATION = "allocation";
 
     // Specs and configuration files
@@ -83,13 +83,13 @@ codes! {
     INVALID_SYNTAX = "invalid-syntax";
     /// A key does not exist, or does not belong in this file.
     UNKNOWN_KEY = "unknown-key";
-    /// A value is missing, is wrong, or contradicts another.
+    /// A value is missing, wrong or doubtful, or contradicts another.
     INVALID_VALUE = "invalid-value";
-    /// The job can't run on that number of workers.
+    /// The job can't run on that number of workers, or leaves slots unused.
     WORKER_COUNT = "worker-count";
     /// The batch does not fit the data, or the number of data shards.
     BATCH_SIZE = "batch-size";
-    /// The request is for training jobs and this is a command, or the reverse.
+    /// The request does not apply to this kind of job, such as a command.
     WRONG_JOB_KIND = "wrong-job-kind";
 
     // Inputs
@@ -100,9 +100,9 @@ codes! {
     DATA_QUALITY = "data-quality";
     /// The network or its starting weights can't be used.
     INVALID_MODEL = "invalid-model";
-    /// A checkpoint is missing or damaged.
+    /// A checkpoint is missing, damaged, or from another job.
     INVALID_CHECKPOINT = "invalid-checkpoint";
-    /// The job's folder is too large, or some of its files are left out.
+    /// The job's folder is too large, has files that are left out, or exposes a secret.
     CODE_UPLOAD = "code-upload";
     /// The job's Python packages can't be resolved or installed.
     PACKAGES = "packages";
@@ -111,7 +111,7 @@ codes! {
 
     // Scripts
 
-    /// The script raised an exception.
+    /// The script raised an exception, or exited with an error.
     SCRIPT_EXCEPTION = "script-exception";
     /// The script imports a module that its Python does not have.
     MISSING_MODULE = "missing-module";
@@ -119,7 +119,7 @@ codes! {
     SCRIPT_CONTRACT = "script-contract";
     /// The script uses something that Convoy can't run.
     UNSUPPORTED_FEATURE = "unsupported-feature";
-    /// Convoy trains differently from the script on its own.
+    /// Convoy trains differently from the script on its own, or a fork repeats or omits samples.
     CHANGED_TRAINING = "changed-training";
     /// A part of the script does not run, which does not change the training.
     IGNORED_CODE = "ignored-code";
@@ -129,9 +129,9 @@ codes! {
     STATE_MISMATCH = "state-mismatch";
     /// The same computation gave different results.
     NONDETERMINISTIC = "nondeterministic";
-    /// The code or its packages differ from those that the job began with.
+    /// The code or its packages differ between nodes, or from those that the job began with.
     CHANGED_CODE = "changed-code";
-    /// The ranks of a script made different collective calls.
+    /// The ranks of a script made different collective calls, or their states differ.
     RANKS_DISAGREE = "ranks-disagree";
 
     // Clusters
@@ -150,7 +150,7 @@ codes! {
     LIMIT_REACHED = "limit-reached";
     /// The coordinators or a node are too old for this.
     OLD_VERSION = "old-version";
-    /// Some of a job's files could not be fetched.
+    /// Some of a job's files are missing or could not be fetched.
     INCOMPLETE_FILES = "incomplete-files";
     /// A node computes or communicates more slowly than its peers or a baseline.
     WEAK_NODE = "weak-node";
@@ -159,17 +159,17 @@ codes! {
 
     /// No node is connected.
     NO_NODES = "no-nodes";
-    /// The nodes are draining, excluded, or can't start workers.
+    /// The nodes are draining, excluded, or otherwise unusable.
     NODES_UNAVAILABLE = "nodes-unavailable";
     /// No node has the labels, programs or hardware that the job needs.
     NO_MATCHING_NODE = "no-matching-node";
-    /// Too few slots are free.
+    /// Too few slots exist or are free.
     TOO_FEW_SLOTS = "too-few-slots";
     /// Other jobs come first.
     QUEUED = "queued";
-    /// The job needs a checkpoint or files that are on other nodes.
+    /// The job needs a checkpoint or files that are on other nodes or in a bucket.
     WAITING_FOR_FILES = "waiting-for-files";
-    /// Workers wait for their inputs or for streamed data.
+    /// Workers wait, or will wait, for their inputs or for streamed data.
     WAITING_FOR_DATA = "waiting-for-data";
     /// The job is paused.
     PAUSED = "paused";
@@ -188,7 +188,7 @@ codes! {
     RECOVERING = "recovering";
     /// It makes no progress.
     STALLED = "stalled";
-    /// It is writing its final checkpoint.
+    /// It is writing its final checkpoint, or its command is ending.
     FINISHING = "finishing";
     /// It has succeeded.
     FINISHED = "finished";
@@ -213,7 +213,7 @@ codes! {
     GROUP_BROKEN = "group-broken";
     /// The workers' hardware or libraries give different results.
     HARDWARE_MISMATCH = "hardware-mismatch";
-    /// The workers have different data.
+    /// The data or starting weights differ between machines, or from those that the job began with.
     DATA_MISMATCH = "data-mismatch";
     /// A checkpoint can't be written.
     CHECKPOINT_WRITE = "checkpoint-write";

@@ -88,18 +88,18 @@ pub struct AugmentSpec {
     #[garde(skip)]
     pub trivial_augment_wide: bool,
     /// Probability of replacing a random rectangle with the mean colour, like torchvision's
-    /// `RandomErasing`.
+    /// `RandomErasing`. Not for scripts.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(range(min = 0.0, max = 1.0))]
     pub erase: f64,
     /// Blend each image and its label with another from its data shard, with a weight drawn from
-    /// Beta(mixup, mixup). 0 disables it.
+    /// Beta(mixup, mixup). 0 disables it. Only for classifiers, and not for scripts.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(custom(validate_mix_alpha))]
     pub mixup: f64,
-    /// Paste a rectangle from another image of the data shard into each image, and mix the labels
-    /// by its area, drawn from Beta(cutmix, cutmix). If `mixup` is also set, each micro-batch uses
-    /// one of the two at random.
+    /// Like `mixup`, but paste a rectangle from another image of the data shard into each image,
+    /// and mix the labels by its area, drawn from Beta(cutmix, cutmix). If `mixup` is also set,
+    /// each micro-batch uses one of the two at random.
     #[serde(skip_serializing_if = "is_zero")]
     #[garde(custom(validate_mix_alpha))]
     pub cutmix: f64,

@@ -33,8 +33,8 @@ pub struct CheckpointSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000_000))]
     pub every_steps: Option<u32>,
-    /// Maximum minutes between two checkpoints, such as 10 or 0.5. Results are unaffected. Default:
-    /// none.
+    /// Also save after about this many minutes without a checkpoint, such as 10 or 0.5. Results are
+    /// unaffected. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.001, max = 100_000.0))]
     pub every_minutes: Option<f64>,

@@ -13,13 +13,13 @@ use super::{JobSpec, Reproducibility};
 #[serde(deny_unknown_fields, default)]
 pub struct ChecksSpec {
     /// Steps between comparisons of all workers' full state: weights, optimizer, averages. 0
-    /// disables the check.
+    /// disables the periodic check.
     #[garde(range(min = 0, max = 1_000_000_000))]
     pub digest_every_steps: u32,
     /// Every this many steps, a second worker recomputes one data shard, and the results are
-    /// compared before the update. This needs `training.reproducibility = "bitwise"`. 0 disables
-    /// the check. A script's data loaders are then compared only on their first batch, and a
-    /// mismatch is a warning instead of an error.
+    /// compared before the update. This needs two workers and
+    /// `training.reproducibility = "bitwise"`. 0 disables the check. A script's data loaders are
+    /// then compared only on their first batch, and a mismatch is a warning instead of an error.
     #[garde(range(min = 0, max = 1_000_000_000))]
     pub recompute_every_steps: u32,
 }

@@ -52,7 +52,8 @@ pub struct CommandSpec {
     /// The program and its arguments, as in `["python", "evaluate.py"]`. No shell reads them.
     #[garde(length(min = 1, max = MAX_ARGUMENTS))]
     pub arguments: Vec<String>,
-    /// The command runs in a copy of this folder, without the files that `.gitignore` excludes.
+    /// The command runs in a copy of this folder, without files such as secrets and those that
+    /// `.gitignore` excludes.
     #[serde(default = "current_folder")]
     #[garde(custom(file_path))]
     pub folder: PathBuf,

@@ -77,7 +77,7 @@ pub struct LabelsSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_column: Option<String>,
     /// The columns of each input and target, such as `{ label = ["breed"] }`. Default: the column
-    /// with the same name.
+    /// with the same or a usual name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub columns: BTreeMap<String, Vec<String>>,
     /// The column that assigns each row to a split.
@@ -94,7 +94,8 @@ pub struct LabelsSpec {
     /// Like `train_subset`, for `data.validation`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub validation_subset: Option<String>,
-    /// Separator between the classes in one cell. Default: `|`, `;` or `,`.
+    /// Separator between the classes in one cell. Default: `|`, `;` or `,`; with `multi_hot`, also
+    /// a space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub separator: Option<char>,
     /// Each label cell is a list with a 1 or 0 for every class.
@@ -121,7 +122,7 @@ pub struct LabelsSpec {
     #[serde(skip_serializing_if = "is_default")]
     pub skip_missing: bool,
     /// The decimal mark of numbers; the other character groups thousands. Default: both are read as
-    /// a decimal mark.
+    /// a decimal mark, but an ambiguous comma may be refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "DecimalMark")]
     pub decimal_mark: Option<DecimalMark>,

@@ -32,18 +32,19 @@ pub struct ModelSpec {
     #[schemars(length(min = 1))]
     #[garde(inner(custom(file_path)))]
     pub file: Option<PathBuf>,
-    /// The task of a built-in ResNet. See [Detection and
+    /// The task of a built-in ResNet, or of a script's `[data]`. See [Detection and
     /// segmentation](../how-to/detect-and-segment.md).
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub task: TaskName,
-    /// Number of classes; required with `task`, and at least 2 for classification and segmentation.
-    /// Default: the number in the dataset.
+    /// Number of classes; required unless `task` is classification, and at least 2 for
+    /// classification and segmentation. Default: the number in the dataset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_CLASSES))]
     pub classes: Option<u32>,
-    /// With `task`: channels, height and width of the network's input. Default: `[3, 320, 320]`.
+    /// Except for classification: channels, height and width of the network's input. Default:
+    /// `[3, 320, 320]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(inner(range(min = 1, max = MAX_IMAGE_SIZE_PX)))]
     #[garde(inner(custom(task::input_shape)))]
@@ -69,22 +70,23 @@ pub struct ModelSpec {
     /// Starting weights: a job or checkpoint folder; a `.safetensors` file from `convoy export`,
     /// torchvision or a Hugging Face ResNet; or a Hugging Face Hub model such as
     /// `hf://timm/resnet18.a1_in1k`, which is downloaded once. Missing final layers start from
-    /// random weights, as does a last layer for different classes. If unset, all weights are
-    /// random, seeded by `training.seed`.
+    /// random weights, as does a last layer for another number of classes. If unset, the weights
+    /// are those in `file`, or else random, seeded by `training.seed`.
     #[serde(default)]
     #[schemars(length(min = 1))]
     #[garde(inner(custom(weights_source)))]
     pub init: Option<WeightsSource>,
-    /// Which layers keep the weights of `init`.
+    /// Which layers keep their starting weights.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub freeze: Freeze,
-    /// Unfreeze all layers after this many epochs. Default: `freeze` applies to the whole job.
+    /// With `freeze = "backbone"`, unfreeze all layers after this many epochs. Default: `freeze`
+    /// applies to the whole job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 1_000_000))]
     pub freeze_epochs: Option<u32>,
-    /// BatchNorm layers use the statistics of `init` during training and don't update them; their
+    /// BatchNorm layers use their starting statistics during training and don't update them; their
     /// weights are still trained. Useful for fine-tuning on few images or with small shards.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]

@@ -24,8 +24,7 @@ pub struct OptimizerSpec {
     #[garde(range(min = 1e-9, max = 1000.0))]
     pub learning_rate: f64,
     /// Peak learning rate of the head: the last linear layer, or everything after the ResNet in a
-    /// built-in detector or U-Net. The head starts from random weights while the rest comes from
-    /// `model.init`. Default: `learning_rate`.
+    /// built-in detector or U-Net. Default: `learning_rate`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1e-9, max = 1000.0))]
     pub head_learning_rate: Option<f64>,
@@ -62,7 +61,8 @@ pub struct OptimizerSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1e-15, max = 1.0))]
     pub eps: Option<f64>,
-    /// For lars: the norm of an update relative to the norm of its parameter. Default: 0.001.
+    /// For lars: the norm of an update relative to the norm of its parameter, at a learning rate
+    /// of 1. Default: 0.001.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1e-9, max = 1000.0))]
     pub trust_coefficient: Option<f64>,

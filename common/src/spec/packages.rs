@@ -29,8 +29,8 @@ pub struct PackagesSpec {
     #[garde(inner(custom(minor_version)))]
     pub python_version: Option<String>,
     /// With `file`, the oldest glibc of the job's nodes, such as `"manylinux_2_35"` for Ubuntu
-    /// 22.04. Versions are chosen by the wheels that fit it, and the job avoids older nodes.
-    /// Default: `"manylinux_2_28"`, on any node.
+    /// 22.04. The job avoids older nodes, and a `requirements.txt` or `pyproject.toml` is resolved
+    /// to wheels that fit it. Default: `"manylinux_2_28"`, on any node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(platform_tag)))]
     pub platform: Option<String>,

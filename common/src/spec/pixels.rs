@@ -23,8 +23,8 @@ const MAX_VALUE: f64 = 1e30;
 #[serde(deny_unknown_fields, default)]
 pub struct PixelsSpec {
     /// The values that map to 0 and 1 in files with more than 8 bits, such as `[0, 4095]`. Values
-    /// are neither quantized nor clamped. Default: images are reduced to 8 bits; with `bands`, the
-    /// full range of the file's type, or `[0, 1]` for floats.
+    /// are neither quantized nor clamped to this range. Default: images are reduced to 8 bits; with
+    /// `bands`, the full range of the file's type, or `[0, 1]` for floats.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(ascending)))]
     pub value_range: Option<[f64; 2]>,

@@ -24,14 +24,14 @@ const FIRST_EDITION: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
 #[serde(deny_unknown_fields)]
 pub struct PythonSpec {
-    /// The Python file. Its folder is the job's code, except for the files that `.gitignore`
-    /// excludes.
+    /// The Python file. Its folder is the job's code, except for files such as secrets and those
+    /// that `.gitignore` excludes.
     #[schemars(length(min = 1))]
     #[garde(custom(file_path))]
     pub script: PathBuf,
-    /// Which rules apply to the script. Edition 2, which `convoy new` writes, refuses what would
-    /// silently change results, where edition 1 mostly warns. It also connects Accelerate and
-    /// Fabric to the ranks.
+    /// Which rules apply to the script. Edition 2, which `convoy new` writes, refuses much that
+    /// would change results, where edition 1 mostly warns. It also connects Accelerate and Fabric
+    /// to the ranks.
     #[serde(default = "first_edition", skip_serializing_if = "is_first_edition")]
     #[schemars(!skip_serializing_if)]
     #[garde(range(min = FIRST_EDITION, max = PythonSpec::NEWEST_EDITION))]
@@ -79,8 +79,8 @@ pub struct PythonSpec {
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub ranks: bool,
-    /// Let the script's `sampler()`, or that of Lightning's DataLoader, choose the samples of each
-    /// epoch.
+    /// Let the script's `sampler()`, or that of its Trainer's DataLoader, choose the samples of
+    /// each epoch.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]

@@ -51,7 +51,8 @@ pub enum ScheduleName {
     Cosine,
     /// Linear warm-up, then a factor at each milestone, as PyTorch's `MultiStepLR`.
     Step,
-    /// One rise and one fall, as PyTorch's `OneCycleLR` with its defaults.
+    /// One rise and one fall, as PyTorch's `OneCycleLR` with its defaults, but with constant
+    /// momentum.
     OneCycle,
     /// Linear warm-up, then a constant rate.
     Constant,

@@ -46,18 +46,20 @@ pub struct TrainingSpec {
     /// The metric that ranks epochs for `patience`, `checkpoints.keep_best` and
     /// `convoy fetch --best`: `"accuracy"`, `"loss"` (lower is better), or another metric's name,
     /// such as `"f1"`. It is measured on the validation split, or else the test split. Default:
-    /// `"accuracy"`; `"loss"` for a network that declares inputs or targets.
+    /// `"accuracy"`; `"loss"` for a network that declares inputs or targets; for a script, its
+    /// first metric.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(length(min = 1, max = MAX_METRIC_NAME_BYTES))]
     pub best_by: Option<String>,
-    /// Whether the highest or lowest value of the network's metric is best.
+    /// Whether the highest or lowest value of the network's metric is best. For `"loss"` and the
+    /// built-in error metrics, it is always the lowest.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub best_is: BestIs,
-    /// Samples per optimizer update, over all workers. An epoch is split into equal steps of at
-    /// most this size. If that would leave a micro-batch with fewer than two samples, the epoch has
-    /// one step fewer, and its batches are larger.
+    /// Samples per optimizer update, over all workers. By default, an epoch is split into nearly
+    /// equal steps of at most this size. If that would leave a micro-batch with fewer than two
+    /// samples, the epoch has one step fewer, and its batches are larger.
     #[garde(range(min = 1, max = 1_048_576))]
     pub global_batch: u32,
     /// Give all data shards exactly the same size, and leave out the samples at the end of an epoch
@@ -108,8 +110,8 @@ pub struct TrainingSpec {
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub balance_classes: Balance,
-    /// The training loss. Evaluations always report cross-entropy for a classifier, and the
-    /// network's own loss if it declares inputs or targets.
+    /// A classifier's training loss. Evaluations always report cross-entropy for a classifier, and
+    /// the network's own loss if it declares inputs or targets.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
@@ -136,9 +138,9 @@ pub struct TrainingSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 256))]
     pub data_threads: Option<u32>,
-    /// Size of each worker's cache of decoded images, in MB. The first images read stay cached, and
-    /// the rest are decoded in every epoch. Results are unaffected. Default: 1,000, or a tenth of
-    /// the worker's memory if that is less.
+    /// Size of each worker's cache of decoded images, in MB, unless they are streamed. The first
+    /// images read stay cached, and the rest are decoded in every epoch. Results are unaffected.
+    /// Default: 1,000, or a tenth of the worker's memory if that is less.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0, max = 10_000_000))]
     pub image_cache_mb: Option<u32>,
@@ -294,7 +296,7 @@ pub enum Balance {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Precision {
-    /// 32-bit floats throughout.
+    /// 32-bit floats, unless a script chooses otherwise.
     #[default]
     F32,
     /// As `"f32"`, but GPUs from Ampere on multiply in TensorFloat-32, with 10 bits of mantissa, as
@@ -333,8 +335,8 @@ pub enum Reproducibility {
     /// bits.
     Fast,
     /// Identical final weights for any number of workers and any failures, on CPUs of one kind with
-    /// equal `threads_per_worker`. Gradients are summed as 32-bit integers, with an adaptive scale
-    /// per parameter.
+    /// equal libraries, `data_shards` and `threads_per_worker`. Gradients are summed as 32-bit
+    /// integers, with an adaptive scale per parameter.
     // This mode must reject any future key that makes a sample's gradient depend on other shards:
     // synchronized BatchNorm, mixing across shards, or a loss that is not a sum over samples.
     #[default]

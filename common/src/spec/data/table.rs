@@ -43,9 +43,9 @@ pub(super) struct DataTable {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
     folder: Option<PathBuf>,
-    /// The IDX file of the training images; a `.gz` file is decompressed once, into the same
-    /// folder. With `format = "images"`, the folder of the images that `train` lists, by default
-    /// the folder that contains `train`.
+    /// The IDX file of the training images; a `.gz` file is decompressed once, usually into the
+    /// same folder. With `format = "images"`, the folder of the images that `train` lists, by
+    /// default the folder that contains `train`.
     #[schemars(length(min = 1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(inner(custom(file_path)))]
@@ -113,13 +113,13 @@ pub(super) struct DataTable {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 0.001, max = 0.9))]
     validation_share: Option<f64>,
-    /// Side of the network's square input, in pixels. Default: 224.
+    /// Side of a classifier's square input, in pixels. Default: 224.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_IMAGE_SIZE_PX))]
     image_size: Option<u32>,
-    /// Test images are scaled to this shorter side, in pixels, and then centre-cropped; so are
-    /// training images without `random_resized_crop`. Default: `image_size` / 0.875, which is 256
-    /// for 224.
+    /// A classifier's test images are scaled to this shorter side, in pixels, and then
+    /// centre-cropped; so are training images without `random_resized_crop`. Default:
+    /// `image_size` / 0.875, which is 256 for 224.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = MAX_RESIZE_PX))]
     resize: Option<u32>,
@@ -145,20 +145,20 @@ pub(super) struct DataTable {
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     stream: bool,
-    /// With `stream`: the disk space for the job's images on each node, in MB. Results are
-    /// unaffected. Default: 20,000.
+    /// For streamed data: its disk space on each node, in MB. Results are unaffected. Default:
+    /// 20,000.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1))]
     cache_mb: Option<u32>,
-    /// With `stream`: the MB of samples that each data shard shuffles together. Default: 256, or
-    /// less for a small dataset.
+    /// For streamed data: the MB of samples that each data shard shuffles together. Default: up to
+    /// 256.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[garde(range(min = 1, max = 100_000))]
     shuffle_mb: Option<u32>,
-    /// With `stream`: start knowing only each shard's number of samples, and read its index and
-    /// labels when they are needed. This changes the order of samples, and `test_share` and
-    /// `validation_share` then hold out whole tar shards. `convoy new` sets it for datasets with
-    /// millions of samples.
+    /// For streamed data: if possible, start knowing only each shard's number of samples, and read
+    /// its index and labels when they are needed. This changes the order of samples, and
+    /// `test_share` and `validation_share` then hold out whole tar shards. `convoy new` sets it for
+    /// suitable datasets with millions of samples.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
