@@ -94,6 +94,9 @@ fn long_built_in_tasks_end_with_the_released_weights() {
     ] {
         let project = TestBench::new();
         let spec = project.built_in_spec(task, [16, 24], 2);
+        // Today's `convoy new` wrote the spec, with a key that the release rejects.
+        let text = fs::read_to_string(&spec).unwrap();
+        fs::write(&spec, text.replace("learn_timeouts = true", "")).unwrap();
         let script = format!(
             "convoy run {} --workers 2",
             spec.file_name().unwrap().display()
