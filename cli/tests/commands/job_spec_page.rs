@@ -12,8 +12,8 @@ A job spec is a TOML file; `deploy/examples/fashion-mnist.toml` is a commented e
 `convoy validate FILE` checks one. This page is generated from the output of `convoy schema`.
 
 For `convoy run`, relative paths start from the folder of the spec; for `convoy submit`, from the
-`work_dir` of each node. `submit` [uploads](storage.md) `model.file` or the folder of
-`python.script`, and the data and weights that no node has. `~` is your home folder.
+`work_dir` of each node, except for uploads. `submit` [uploads](storage.md) `model.file` or
+the folder of `python.script`, and the data and weights that no node has. `~` is your home folder.
 
 Where a value is one of several names, letter case, `-` and `_` don't matter: `\"CIFAR-10\"` is
 `\"cifar10\"`. The file is UTF-8, or UTF-16 with a byte-order mark. All this holds for configuration
