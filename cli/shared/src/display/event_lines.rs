@@ -200,6 +200,8 @@ impl EventLines {
         };
         // Omit the capacity for a job with one worker, where the effect of a loss is obvious.
         let capacity = view.capacity.filter(|_| view.workers.len() > 1);
+        // After a stall, the speed stays 0 until the new generation has completed a step.
+        let capacity = capacity.filter(|capacity| capacity.speed > 0.0);
         Some(match capacity.filter(is_notable) {
             Some(capacity) => format!("{line}; {}", Capacity::from(capacity)),
             None => line,
