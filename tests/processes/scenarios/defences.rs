@@ -136,7 +136,7 @@ fn rehearse(job: Option<ScriptJob>, scenario: &str, finding: &str) {
 #[test]
 #[ignore = "starts PyTorch many times"]
 fn long_script_survives_a_hang() {
-    rehearse(ScriptJob::tiny(""), "worker-hung", "and was replaced");
+    rehearse(ScriptJob::tiny(""), "worker-hung", "and was evicted");
 }
 
 #[test]

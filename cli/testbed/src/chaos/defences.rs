@@ -123,7 +123,7 @@ impl Expectation {
     fn judge(&self, kinds: &[&str]) -> Result<&'static str, &'static str> {
         let has = |kind: &str| kinds.contains(&kind);
         match self.defence {
-            Defence::StepTimeout if has("worker-lost") => Ok("hung, and was replaced"),
+            Defence::StepTimeout if has("worker-lost") => Ok("hung, and was evicted"),
             Defence::StepTimeout => {
                 Err("hung, but was not replaced; lower elastic.step_timeout_s, or raise for_s")
             }
