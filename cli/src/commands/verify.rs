@@ -93,9 +93,10 @@ async fn verify_job(job: &LocatedJob, arguments: &VerifyArguments) -> anyhow::Re
             print_line(printable(&format!("{steps}: {}", interval.explanation)));
         }
     }
+    // This comes first, so that the intervals that were not replayed count as well.
+    let is_verified = all_equal(&intervals);
     intervals.truncate(checked);
-    let is_verified = intervals.iter().all(|one| one.result == Outcome::Equal);
-    let verdict = verdict(job, &history, &intervals);
+    let verdict = verdict(job, &history, &intervals, is_verified);
     print_line(match arguments.output {
         OutputFormat::Table => verdict,
         OutputFormat::Json => serde_json::to_string_pretty(&json!({
@@ -107,6 +108,11 @@ async fn verify_job(job: &LocatedJob, arguments: &VerifyArguments) -> anyhow::Re
         }))?,
     });
     Ok(ExitCode::from(if is_verified { 0 } else { EXIT_FAILURE }))
+}
+
+/// Whether all `intervals` were replayed and found equal.
+fn all_equal(intervals: &[Interval]) -> bool {
+    intervals.iter().all(|one| one.result == Outcome::Equal)
 }
 
 /// Returns at least one interval, in order and without gaps.
@@ -207,14 +213,19 @@ fn check_interval(
     Ok(())
 }
 
-fn verdict(job: &LocatedJob, history: &JobHistory, intervals: &[Interval]) -> String {
+fn verdict(
+    job: &LocatedJob,
+    history: &JobHistory,
+    intervals: &[Interval],
+    is_verified: bool,
+) -> String {
     let (id, total) = (&job.id, count(intervals.len() as u64, "interval"));
     let (from_step, to_step) = (
         intervals[0].from_step,
         intervals[intervals.len() - 1].to_step,
     );
     let unequal = Vec::from_iter(intervals.iter().filter(|one| one.result != Outcome::Equal));
-    if unequal.is_empty() {
+    if is_verified {
         let origin = match &history.ledger.fork {
             _ if from_step > history.start => {
                 format!(
@@ -227,6 +238,12 @@ fn verdict(job: &LocatedJob, history: &JobHistory, intervals: &[Interval]) -> St
         };
         let steps = format_steps(from_step, to_step);
         format!("job {id} is verified: {steps} replayed bit-identically, from {origin}")
+    } else if unequal.is_empty() {
+        format!(
+            "job {id} is not verified: {} replayed bit-identically, but the later steps were not \
+             replayed. Run this command again when the job is paused or has ended",
+            format_steps(from_step, to_step)
+        )
     } else if unequal.iter().all(|one| one.result == Outcome::Close) {
         format!(
             "job {id} is not verified: an exact match is not expected for this replay (see \
@@ -242,4 +259,21 @@ fn verdict(job: &LocatedJob, history: &JobHistory, intervals: &[Interval]) -> St
 
 fn format_steps(completed: u64, until: u64) -> String {
     format!("steps {} to {}", grouped(completed + 1), grouped(until))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn job_is_not_verified_if_an_interval_was_not_replayed() {
+        let interval = |result| Interval {
+            result,
+            ..Interval::default()
+        };
+        let mut intervals = [interval(Outcome::Equal), Interval::default()];
+        assert!(!all_equal(&intervals));
+        intervals[1] = interval(Outcome::Equal);
+        assert!(all_equal(&intervals));
+    }
 }
