@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::io::{Write, stdout};
 use std::process::ExitCode;
 
-use convoy_cli::failure::ignore_broken_pipe;
-use convoy_cli::formatting::one_line;
+use convoy_cli::failure::{emit, ignore_broken_pipe};
+use convoy_cli::formatting::{one_line, short_list};
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_output::TerminalWriter;
 
 use super::block_on;
@@ -17,6 +18,7 @@ use crate::metric_rows::{Row, RowReader};
 pub(crate) fn metrics(arguments: &MetricsArguments) -> anyhow::Result<ExitCode> {
     let mut reader = RowReader::after(arguments.after);
     let (mut rows, mut columns) = (Vec::new(), BTreeSet::new());
+    let mut has_warned = false;
     // `--follow` does not apply to a job in a bucket, whose results are read only once.
     let follows = arguments.follow && matches!(arguments.job, JobSource::Id(_));
     // Reads and prints the new rows. Returns whether this was the last poll.
@@ -30,7 +32,15 @@ pub(crate) fn metrics(arguments: &MetricsArguments) -> anyhow::Result<ExitCode> 
         // `columns` is empty until a header has been printed.
         let can_print = arguments.output != ResultFormat::Csv || !columns.is_empty();
         if can_print || is_last || rows.iter().any(has_evaluation) {
-            print(&std::mem::take(&mut rows), &mut columns, arguments.output)?;
+            let rows = std::mem::take(&mut rows);
+            print(&rows, &mut columns, arguments.output)?;
+            if arguments.output == ResultFormat::Csv
+                && !has_warned
+                && let Some(warning) = missing_columns_warning(&rows, &columns)
+            {
+                emit(&warning);
+                has_warned = true;
+            }
         }
         Ok(is_last)
     };
@@ -42,6 +52,21 @@ pub(crate) fn metrics(arguments: &MetricsArguments) -> anyhow::Result<ExitCode> 
         }
     };
     ignore_broken_pipe(printed.map(|()| ExitCode::SUCCESS))
+}
+
+/// A warning if `rows` have metrics that are not among the `columns` of the CSV header.
+fn missing_columns_warning(rows: &[Row], columns: &BTreeSet<String>) -> Option<Diagnostic> {
+    let names = rows.iter().flat_map(|row| row.values.keys());
+    let missing = BTreeSet::from_iter(names.filter(|name| !columns.contains(*name)));
+    if missing.is_empty() {
+        return None;
+    }
+    let headline = format!(
+        "the CSV omits metrics that first appeared after its header was printed: {}",
+        one_line(&short_list(missing))
+    );
+    let hint = "use -o json, or run the command again without --follow when the job has ended";
+    Some(Diagnostic::warning(Code::OTHER, headline).hint(hint))
 }
 
 /// Prints `rows`. `columns` holds the metric names in the header that was printed last. A table
@@ -92,4 +117,24 @@ fn print(rows: &[Row], columns: &mut BTreeSet<String>, format: ResultFormat) -> 
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metric_that_the_csv_header_lacks_gets_a_warning() {
+        let values = [("loss".to_owned(), 1.0), ("late".to_owned(), 2.0)].into();
+        let rows = [Row {
+            step: 1,
+            epoch: 1,
+            values,
+        }];
+        let mut columns = BTreeSet::from(["loss".to_owned()]);
+        let warning = missing_columns_warning(&rows, &columns).unwrap();
+        assert!(warning.headline.ends_with(": late"), "{warning}");
+        columns.insert("late".to_owned());
+        assert!(missing_columns_warning(&rows, &columns).is_none());
+    }
 }
