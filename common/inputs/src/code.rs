@@ -33,7 +33,7 @@ use crate::{
 };
 pub use layout::CodeLayout;
 use rules::{IgnoreRules, RuleSet, Verdict};
-use secrets::SecretSearch;
+use secrets::{SecretSearch, is_package_file_with_password};
 pub use staging::{StagedCode, write_code_file};
 
 /// Limited because the code is held in memory while it is hashed and stored, and each node makes a
@@ -185,6 +185,18 @@ impl CodeFiles {
             let warning = Diagnostic::warning(Code::CODE_UPLOAD, headline)
                 .hint("read the secret from os.environ instead")
                 .hint("if this code was already submitted, revoke the secret");
+            notes.push(warning);
+        }
+        let has_password = |name: &&PathBuf| is_package_file_with_password(&self.folder.join(name));
+        let names = short_list(self.file_names().filter(has_password).map(quote));
+        if !names.is_empty() {
+            let headline = format!(
+                "a URL in {names} contains a password. Other users of the cluster can read a \
+                 job's code"
+            );
+            let warning = Diagnostic::warning(Code::CODE_UPLOAD, headline)
+                .hint("remove it from the file; for a private index, set UV_INDEX in [env]")
+                .hint("if this code was already submitted, change the password");
             notes.push(warning);
         }
         notes

@@ -78,6 +78,32 @@ impl SecretSearch {
     }
 }
 
+/// Whether `file` lists Python packages or their indexes, and has a password in a URL.
+pub(super) fn is_package_file_with_password(file: &Path) -> bool {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let is_text = file.extension().is_some_and(|extension| extension == "txt");
+    let is_package_file = (is_text && name.starts_with("requirements"))
+        || name == "uv.toml"
+        || name == "pyproject.toml";
+    is_package_file && has_url_password(&read_text(file))
+}
+
+/// Whether a URL in `text` has a password, or a user name that is long enough to be a token.
+/// A variable such as `${TOKEN}` is neither.
+fn has_url_password(text: &str) -> bool {
+    let ends_host = |symbol: char| symbol.is_whitespace() || ['/', '"', '\''].contains(&symbol);
+    text.split("://").skip(1).any(|rest| {
+        let authority = rest.split(ends_host).next().unwrap_or_default();
+        let user_info = authority.rsplit_once('@').map_or("", |(start, _)| start);
+        let is_token = |user: &str| user.len() >= MIN_SECRET_BYTES && !user.starts_with("${");
+        match user_info.split_once(':') {
+            None => is_token(user_info),
+            Some((user, "")) => is_token(user),
+            Some((_, password)) => !password.starts_with("${"),
+        }
+    })
+}
+
 /// Whether `text` is a spec with `[env]` or a signed URL, or just the `[env]` section of a spec.
 fn is_spec_with_secrets(text: &str) -> bool {
     // Text with at least two of these keys is taken for a spec.
@@ -115,4 +141,25 @@ fn assigns_variable(text: &str) -> bool {
         let value = text[position + 1..].trim_start_matches([' ', '\t']);
         name.ends_with(|last: char| last.is_ascii_uppercase()) && value.starts_with(QUOTES)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_in_urls_are_found_but_variables_and_user_names_are_not() {
+        for (text, expected) in [
+            ("--index-url https://ada:pw@index.example/simple", true),
+            ("a @ git+https://0123456789abcdef@git.example/a", true),
+            ("--index-url https://ada:${PASSWORD}@index.example", false),
+            ("a @ git+ssh://git@git.example:22/a@v1", false),
+            (
+                "url = 'https://index.example:8080' # ada@example.com",
+                false,
+            ),
+        ] {
+            assert_eq!(has_url_password(text), expected, "{text}");
+        }
+    }
 }

@@ -253,6 +253,15 @@ fn configurations_without_secrets_and_python_files_stay() {
 }
 
 #[test]
+fn password_in_requirements_gets_a_warning_that_does_not_show_it() {
+    let project = Project::with(&[]);
+    project.write("requirements.txt", "-i https://ada:hunter2@index.example");
+    let warning = project.find().unwrap().notes()[0].to_string();
+    assert!(warning.contains("URL in \"requirements.txt\""), "{warning}");
+    assert!(!warning.contains("hunter2"), "{warning}");
+}
+
+#[test]
 fn staged_code_reaches_secrets_where_the_original_folder_is() {
     let project = Project::with(&[".env"]);
     project.write("train.toml", &format!("{SPEC}\nenv.JOB_A = 'x'"));
