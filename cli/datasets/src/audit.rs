@@ -78,7 +78,11 @@ pub fn inspect(
             .audit
             .count("index file", &reason, || format!("{name:?}"));
     }
-    Ok((files.open(spec, classes, task)?, record.messages()))
+    let splits = files.open(spec, classes, task)?;
+    for message in files.listing_warnings() {
+        files.audit.warn(message);
+    }
+    Ok((splits, record.messages()))
 }
 
 /// The messages of [`inspect`] about unused files and rows. Errors are ignored: the caller reads

@@ -26,9 +26,12 @@ pub fn check(spec: &JobSpec) -> anyhow::Result<RawWorkload> {
         return Err(Diagnostic::bug("a spec with python.decode has no raw data").into());
     };
     let source = data_source(spec)?;
-    let data = with_files(&source, |files| files.open_raw(raw))?;
+    let (data, skipped) = with_files(&source, |files| {
+        (files.open_raw(raw), files.listing_warnings())
+    });
+    let data = data?;
     let warning = |note: &String| Diagnostic::warning(Code::DATA_QUALITY, printable(note));
-    let mut warnings = Vec::from_iter(data.notes().iter().map(warning));
+    let mut warnings = Vec::from_iter(data.notes().iter().chain(&skipped).map(warning));
     let mut summary = Vec::new();
     if !raw.sources.is_empty() {
         let describe = |(name, samples)| format!("{name} ({})", count(samples, "sample"));

@@ -15,7 +15,7 @@ pub(crate) mod listing;
 mod platform;
 pub(crate) mod writer;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Mutex, Once, PoisonError};
 
 use ureq::Body;
@@ -47,6 +47,8 @@ const MAX_PAGES: usize = 20_000;
 /// ranges of deleted keys.
 const MAX_EMPTY_PAGES: usize = 100;
 const MAX_ERROR_BYTES: u64 = 64 << 10;
+/// How many skipped keys are logged and shown to the user.
+const MAX_SKIPPED_KEYS: usize = 3;
 
 /// A folder in a bucket.
 pub(crate) struct Bucket {
@@ -58,6 +60,8 @@ pub(crate) struct Bucket {
     /// Maps normalized file names to their keys, for keys that contain `//` or `/./`.
     irregular_keys: Mutex<HashMap<String, String>>,
     searched_irregular_keys: Once,
+    /// The first keys that listings have skipped.
+    skipped_keys: Mutex<BTreeSet<String>>,
 }
 
 enum Service {
@@ -106,6 +110,7 @@ impl Bucket {
             },
             irregular_keys: Mutex::default(),
             searched_irregular_keys: Once::new(),
+            skipped_keys: Mutex::default(),
         }
     }
 
@@ -223,22 +228,17 @@ impl Bucket {
             return;
         };
         let Ok(name) = relative_name(raw_name.trim_start_matches('/')) else {
-            tracing::warn!(
-                bucket = self.name,
-                ?key,
-                "skipping an object in the bucket, because its key is not a path inside the folder"
-            );
+            self.skip(&key);
             return;
         };
         let is_regular = name == raw_name;
         if files.contains_key(&name) {
-            tracing::warn!(
-                bucket = self.name,
-                ?name,
-                "skipping an object in the bucket, because another key maps to the same path"
-            );
             if !is_regular {
+                self.skip(&key);
                 return;
+            }
+            if let Some(replaced) = self.irregular_key(&name) {
+                self.skip(&replaced);
             }
         }
         let mut keys = self
@@ -258,6 +258,36 @@ impl Bucket {
                 version: object.version,
             },
         );
+    }
+
+    fn skip(&self, key: &str) {
+        let mut keys = self
+            .skipped_keys
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if keys.len() < MAX_SKIPPED_KEYS && keys.insert(key.to_owned()) {
+            tracing::warn!(
+                bucket = self.name,
+                ?key,
+                "skipping an object whose key is not a unique path inside the folder"
+            );
+        }
+    }
+
+    /// A message for the user, if listings have skipped objects.
+    pub(crate) fn skipped_warning(&self) -> Option<String> {
+        let keys = self
+            .skipped_keys
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let examples = Vec::from_iter(keys.iter().map(|key| format!("{key:?}"))).join(", ");
+        (!keys.is_empty()).then(|| {
+            format!(
+                "objects in {} are skipped if their key contains \"..\" or gives the same path as \
+                 another key, such as {examples}. Rename them if they belong to the data",
+                self.address()
+            )
+        })
     }
 
     /// Sends a GET for the bucket's URL plus `target`.

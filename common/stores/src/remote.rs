@@ -182,6 +182,15 @@ impl Remote {
         })
     }
 
+    /// A message for the user, if listings so far have skipped objects because of their keys.
+    #[must_use]
+    pub fn skipped_warning(&self) -> Option<String> {
+        match &self.folder {
+            Folder::Bucket(bucket) => bucket.skipped_warning(),
+            Folder::Hub(_) | Folder::Web(_) => None,
+        }
+    }
+
     fn list_pages(
         &self,
         prefix: &str,

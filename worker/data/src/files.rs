@@ -80,6 +80,8 @@ struct Shared {
     is_estimate: bool,
     /// See [`Files::ignored_indexes`].
     ignored_indexes: Mutex<BTreeMap<PathBuf, String>>,
+    /// See [`Files::listing_warnings`].
+    listing_warnings: Mutex<Vec<String>>,
 }
 
 /// How a reader used a path. The order of the variants matters: a recording keeps the greatest

@@ -114,6 +114,16 @@ fn irregular_keys_are_normalized_and_readable_by_a_fresh_client() {
 }
 
 #[test]
+fn warning_names_the_keys_that_a_listing_skipped() {
+    let server = Server::new(|request| bucket_reply(request, &["p/../x", "p/c//d", "p/c/d"]));
+    let remote = open_at(&server, "s3://bucket/p", &CREDENTIALS);
+    assert_eq!(remote.skipped_warning(), None);
+    assert_eq!(remote.list().unwrap().len(), 1);
+    let warning = remote.skipped_warning().unwrap();
+    assert!(warning.contains(r#"as "p/../x", "p/c//d"."#), "{warning}");
+}
+
+#[test]
 fn describe_takes_sizes_from_a_listing_if_permitted() {
     let names = ["b/2", "./b/1", "b/2", "b/gone"].map(str::to_owned);
     for (may_list, expected) in [(true, [Some(3), Some(3), None]), (false, [None; 3])] {

@@ -77,6 +77,7 @@ impl Files {
             is_sampled: self.is_sampled().into(),
             is_estimate: self.is_sampled() && options.max_scanned_bytes.is_some(),
             ignored_indexes: self.ignored_indexes().into(),
+            listing_warnings: self.listing_warnings().into(),
             ..Shared::default()
         });
         Ok(Self {
@@ -133,6 +134,19 @@ impl Files {
     pub(crate) fn ignore_index(&self, name: &Path, reason: &str) {
         tracing::warn!(file = ?name, reason, "ignoring the unusable index file of a streamed dataset shard");
         locked(&self.shared.ignored_indexes).insert(name.to_owned(), reason.to_owned());
+    }
+
+    /// Messages about the objects that were skipped when buckets were listed.
+    #[must_use]
+    pub fn listing_warnings(&self) -> Vec<String> {
+        locked(&self.shared.listing_warnings).clone()
+    }
+
+    pub(crate) fn add_listing_warning(&self, warning: String) {
+        let mut warnings = locked(&self.shared.listing_warnings);
+        if !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
     }
 
     /// Sets a callback that can end a data pipeline's wait for streamed data. It stays in effect

@@ -77,6 +77,9 @@ pub(crate) fn files_of_kind(
         (None, None) if !entry.is_empty() => expand_file(disk, &remote, remote.stat(&entry)?)?,
         (None, None) => list_matching("")?,
     };
+    if let Some(warning) = remote.skipped_warning() {
+        disk.add_listing_warning(warning);
+    }
     if kind == IndexKind::Raw {
         let is_shard = |name: &str| sources::is_packed(name) && !is_junk_name(name);
         files.retain(|file| is_shard(&file.name) && !file.name.contains('/'));
