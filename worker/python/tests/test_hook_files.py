@@ -227,3 +227,22 @@ def test_log_that_a_start_hook_opens_again_gets_only_real_lines(run):
         log.write("second\n")
     assert Path("run/history").read_text() == "real\nfirst\nsecond\n"
     assert Path("run/new").read_text() == "new"
+
+
+@pytest.mark.parametrize("folder", ["save_dir", "log_dir"])
+def test_trial_leaves_no_files_in_a_logger_folder_outside_the_project(
+    project, lightning, tmp_path_factory, folder
+):
+    logs = tmp_path_factory.mktemp("logs")
+    code = f"""
+import os
+OPTIONS["logger"] = pl.pytorch.loggers.CSVLogger({str(logs)!r}, "run", version=0)
+os.makedirs(OPTIONS["logger"].log_dir, exist_ok=True)
+def on_train_batch_end(self, *_):
+    open(self.logger.{folder} + "/note.txt", "w").close()
+Module.on_train_batch_end = on_train_batch_end"""
+    project.write("lightning_trainer.py", code, "main()")
+    python = {"main": True, "edition": 2, "form": "step"}
+    training = {"epochs": 3, "global_batch": 4, "data_shards": 1}
+    project.set(python=python, training=training).validate()
+    assert not list(logs.rglob("note.txt"))

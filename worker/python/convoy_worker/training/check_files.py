@@ -4,6 +4,7 @@ import contextlib
 import sys
 import tempfile
 from pathlib import Path
+from typing import Any
 
 from convoy_worker.process import pins
 from convoy_worker.script import hook_files
@@ -29,12 +30,22 @@ class CheckFiles:
         trainer = call.trainer
         output = trainer.default_root_dir if call.is_lightning else trainer.args.output_dir
         roots = [Path(root) for root in (Path.cwd(), pins.ORIGINAL, pins.COPY, output) if root]
+        if call.is_lightning:
+            roots += self.logger_folders(trainer.loggers)
         if self.command not in ("check", "replay"):
             hook_files.cover([*roots, reports.OUTPUT_FOLDER])
             return
         # These commands have a temporary output folder, which both processes of a trial share.
         hook_files.cover(roots)
         hook_files.discard_until_exit(reports.OUTPUT_FOLDER.absolute() / ".scratch")
+
+    def logger_folders(self, loggers: list[Any]) -> list[Path]:
+        names = [logger.save_dir for logger in loggers]
+        # Only then are these stand-ins. A real logger might start a run to name its `log_dir`.
+        if self.script.runs_trainer_loop:
+            names += [logger.log_dir for logger in loggers]
+        # A stand-in names the output folder if its own does not exist.
+        return [Path(name) for name in names if name and Path(name) != reports.OUTPUT_FOLDER]
 
     def choose_evaluation_files(self, steps: int) -> None:
         if self.evaluation_scratch:
