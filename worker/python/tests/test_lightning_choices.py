@@ -293,3 +293,15 @@ def test_loader_that_selects_by_the_rank_of_torch_is_refused(project):
 OPTIONS["devices"] = 2
 Module.train_dataloader = lambda self: DataLoader(samples(20, torch.distributed.get_rank()), 4)"""
     assert list(load(project, code, "step", shards=2).refusals.found) == ["global_rank"]
+
+
+@pytest.mark.parametrize("form", ["loss", "step"])
+def test_worker_init_that_sets_seeds_is_skipped_with_a_warning(project, form):
+    code = """
+def start(index):
+    torch.manual_seed(index)
+    torch.set_num_threads(1)
+Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, worker_init_fn=start)"""
+    script = load(project, code, form)
+    script.functions["dataset"]()
+    assert_contains("\n".join(map(str, script.warning_log.warnings.values())), "worker_init_fn")

@@ -146,6 +146,24 @@ def test_differences_from_the_pipeline_are_warned_of(project):
 
 
 @pytest.mark.usefixtures("wds")
+@pytest.mark.parametrize("split", ["training", "validation"])
+def test_worker_init_that_sets_seeds_is_skipped_with_a_warning(project, split):
+    code = f"""
+import webdataset as wds
+def start(index):
+    torch.manual_seed(index)
+    torch.set_num_threads(1)
+def loader(urls, split):
+    function = start if split == "{split}" else None
+    data = wds.WebDataset(urls, shardshuffle=9)
+    return torch.utils.data.DataLoader(data, None, worker_init_fn=function)
+dataset = lambda: loader("data/train-{{0..3}}.tar", "training")
+validation_dataset = lambda: loader("data/test-0.tar", "validation")"""
+    warnings = warnings_of(load(project.tiny(code)))
+    assert_contains(warnings, f"the {split} loader's worker_init_fn is not run")
+
+
+@pytest.mark.usefixtures("wds")
 def test_stage_that_is_not_run_must_be_accepted_by_name(project):
     replica = load(plain(project, ".slice(5)"), test_samples=0)
     assert_contains(replica.refusal(), "slice(5) is not run", r"python.accept = [\"slice\"]")

@@ -107,6 +107,8 @@ class Findings:
     objects: list[Any] = dataclasses.field(default_factory=list)
     shuffles: bool = False
     divides_by_rank: bool = False
+    # Whether a loader has a `worker_init_fn` that sets seeds, which need not be accepted.
+    skips_worker_init: bool = False
     # Receives a change that shows only when samples are decoded.
     report: Callable[[Change], None] = lambda _change: None
 

@@ -56,7 +56,9 @@ def read_loader(loader: Any, findings: Findings) -> Pipeline:
 def add_loader(pipeline: Pipeline, loader: Any, findings: Findings) -> None:
     collate = loader.collate_fn
     findings.objects.append(collate)
-    if loader.worker_init_fn and not only_sets_seeds(loader.worker_init_fn):
+    if sets_seeds(loader.worker_init_fn):
+        findings.skips_worker_init = True
+    elif loader.worker_init_fn:
         findings.add_change(
             "worker_init_fn",
             "the loader's worker_init_fn is not run",
@@ -70,6 +72,6 @@ def add_loader(pipeline: Pipeline, loader: Any, findings: Findings) -> None:
         pipeline.add_batching("DataLoader", Batching(loader.batch_size, loader.drop_last, collate))
 
 
-def only_sets_seeds(worker_init_fn: Any) -> bool:
-    """Guesses from the names in its code."""
+def sets_seeds(worker_init_fn: Any) -> bool:
+    """Guesses from the names in its code. It may do other work too."""
     return any("seed" in name for name in names_used_by(worker_init_fn))

@@ -128,6 +128,12 @@ class Stream(Dataset[Any]):
     def describe_differences(self) -> None:
         script = self.script
         findings = self.findings
+        if findings.skips_worker_init:
+            script.warn(
+                Code.IGNORED_CODE,
+                f"the {self.split} loader's worker_init_fn is not run, and Convoy sets the seeds",
+                "do any other work of it in a stage, when that first runs in a process",
+            )
         if not self.is_training:
             return
         script.notes += dict.fromkeys(findings.notes)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import torch
 from torch.utils import data
 
-from convoy_worker.data.pipelines.reading import is_streamed, only_sets_seeds
+from convoy_worker.data.pipelines.reading import is_streamed, sets_seeds
 from convoy_worker.frameworks import streams
 from convoy_worker.frameworks.lightning.hooks import as_list, overrides
 from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
@@ -136,14 +136,13 @@ def ignored_worker_init(script: Script, loader: "data.DataLoader[Any]", hook: st
     function = loader.worker_init_fn
     if not function:
         return []
-    if script.edition == 1:
+    if script.edition == 1 or sets_seeds(function):
         return ["worker_init_fn"]
-    if not only_sets_seeds(function):
-        script.refuse_unless_accepted(
-            "worker_init_fn",
-            f"the worker_init_fn of {hook}() is not run",
-            "do its work in the dataset's __getitem__, when that first runs in a process",
-        )
+    script.refuse_unless_accepted(
+        "worker_init_fn",
+        f"the worker_init_fn of {hook}() is not run",
+        "do its work in the dataset's __getitem__, when that first runs in a process",
+    )
     return []
 
 
