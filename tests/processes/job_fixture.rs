@@ -421,7 +421,10 @@ impl TrainingJob {
             goodput.wall_seconds < max_seconds,
             "{goodput:?} within {trained_ms} ms"
         );
-        assert_time_adds_up(view.time.expect("the job has had slots").as_ref(), times);
+        // The recovery of a cluster skips 1,000 generation numbers.
+        let was_idle = times.idle_ms > 0 || view.generation > 1_000;
+        let time = view.time.expect("the job has had slots");
+        assert_time_adds_up(&time, times, was_idle);
         goodput
     }
 }
@@ -481,14 +484,14 @@ pub(crate) fn worker_processes(view: &v1::JobView) -> Vec<WorkerProcess> {
 }
 
 /// Asserts that the parts of an ended job's time cover all from its start-up to its end.
-fn assert_time_adds_up(time: &v1::JobTime, times: v1::JobTimes) {
+/// `was_idle` if it held no slots for a part of that time, which is not counted.
+fn assert_time_adds_up(time: &v1::JobTime, times: v1::JobTimes, was_idle: bool) {
     let whole_job = time.whole_job.as_ref().unwrap();
     let total_ms = whole_job.productive_ms + whole_job.lost_ms.values().sum::<u64>();
     let since = |unix_ms: Option<u64>| times.ended_unix_ms.unwrap() - unix_ms.unwrap();
     // The job got its slots between its submission and its first generation. The slack is for the
     // workers' clocks.
-    let was_paused = times.idle_ms > 0;
-    let min_ms = if was_paused {
+    let min_ms = if was_idle {
         0
     } else {
         since(times.started_unix_ms)
