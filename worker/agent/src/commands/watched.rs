@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,7 @@ use convoy_common::watch::WatchedSteps;
 use serde::de::DeserializeOwned;
 
 use crate::supervisor::WatchFiles;
+use crate::sync::locked;
 
 /// Shorter than the period of load reports, so that each of them finds new steps.
 const STEPS_PERIOD: Duration = Duration::from_secs(1);
@@ -47,7 +48,7 @@ struct Registration<'a> {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.workers.locked().remove(self.worker);
+        locked(&self.workers.0).remove(self.worker);
     }
 }
 
@@ -68,7 +69,7 @@ impl WatchedWorkers {
                 files: files.clone(),
                 unreported,
             };
-            self.locked().insert(worker.clone(), entry);
+            locked(&self.0).insert(worker.clone(), entry);
             tokio::time::sleep(STEPS_PERIOD).await;
             let files = files.clone();
             unreported = run_on_thread(move || read_json(&files.folder, &files.steps)).await;
@@ -77,20 +78,16 @@ impl WatchedWorkers {
 
     /// Returns each reading only once, so that a blocked read doesn't look like a hung command.
     pub(crate) fn take_steps(&self, worker: &WorkerRef) -> Option<WatchedSteps> {
-        self.locked().get_mut(worker)?.unreported.take()
+        locked(&self.0).get_mut(worker)?.unreported.take()
     }
 
     /// Asks the worker's supervisor for stacks, and blocks until they have arrived.
     pub(crate) fn read_stacks(&self, worker: &WorkerRef) -> Vec<ProcessStack> {
-        let files = self.locked().get(worker).map(|entry| entry.files.clone());
+        let files = locked(&self.0).get(worker).map(|entry| entry.files.clone());
         let Some(files) = files else {
             return vec![ProcessStack::without_frames("not running")];
         };
         request_stacks(&files).unwrap_or_else(|| vec![ProcessStack::without_frames("no answer")])
-    }
-
-    fn locked(&self) -> MutexGuard<'_, BTreeMap<WorkerRef, WatchedWorker>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
