@@ -37,7 +37,8 @@ pub(crate) fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
     // A cluster selected by `--cluster` or `--coordinator` takes precedence over an allocation.
     let launch = LaunchConfig::detect(&flags)?.filter(|_| !cluster.coordinators.is_named());
     if launch.is_some() && matches!(command, BenchCommand::Nodes(nodes) if nodes.drain) {
-        let reason = "--drain needs a lasting cluster, but this allocation ends with the benchmark";
+        let reason =
+            "--drain needs a permanent cluster, but this allocation ends with the benchmark";
         let error = UsageError::new(reason.to_owned());
         return Err(error
             .hint("omit --drain, or name a cluster with --cluster")

@@ -188,7 +188,7 @@ async fn drain(
         let node = NodeId::try_from(verdict.speed.node.clone())?;
         let reason = format!("`convoy bench nodes` found it weak: {}", verdict.summary());
         runner.jobs.drain_node(&node, Some(&reason)).await?;
-        print_line(format_args!("{node} drains"));
+        print_line(format_args!("{node} is draining"));
     }
     Ok(())
 }

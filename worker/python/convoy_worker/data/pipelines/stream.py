@@ -132,7 +132,7 @@ class Stream(Dataset[Any]):
             script.warn(
                 Code.IGNORED_CODE,
                 f"the {self.split} loader's worker_init_fn is not run, and Convoy sets the seeds",
-                "do any other work of it in a stage, when that first runs in a process",
+                "if it does more than set seeds, move that work into a stage of the pipeline",
             )
         if not self.is_training:
             return
