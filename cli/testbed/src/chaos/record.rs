@@ -105,9 +105,14 @@ fn recovery_seconds(steps: &[GroupStep], injected: &InjectedFault, max_lag_s: f6
     // `effective_by`, the latest time at which the fault's effect can show.
     let next = steps.partition_point(|step| step.at <= injected.at);
     let mut previous = injected.at;
-    let effective_by = injected
+    let mut effective_by = injected
         .confirmed_at
         .add_seconds(MAX_FAULT_DELAY_S + max_lag_s);
+    if matches!(injected.action, Action::Hang | Action::GpuFault) {
+        // The worker first completes its current step, however long that takes.
+        let current = steps.iter().find(|step| step.at > injected.confirmed_at);
+        effective_by = current.map_or(effective_by, |step| effective_by.max(step.at));
+    }
     let mut longest = None;
     for step in &steps[next..] {
         if previous > effective_by {
@@ -165,6 +170,15 @@ mod tests {
         let percentiles = Percentiles::from_recoveries(&record.recoveries()).unwrap();
         assert_eq!((percentiles.p50, percentiles.max), (1.0, 2.87));
         assert_eq!(Percentiles::from_recoveries(&[]), None);
+    }
+
+    #[test]
+    fn recovery_includes_a_hang_that_begins_after_a_long_step() {
+        let mut record = record(&[1_000, 2_000, 13_000, 14_000, 40_000], &[1_100]);
+        for action in [Action::Hang, Action::GpuFault] {
+            record.injected[0].action = action;
+            assert_eq!(record.recoveries()[0].seconds, Some(11.0), "{action:?}");
+        }
     }
 
     #[test]
