@@ -79,6 +79,10 @@ fn fault_that_the_job_cannot_have_and_a_malformed_override_are_rejected_up_front
         ("chaos worker-hung --spec none", "--spec: there is no file"),
         ("chaos bucket-down --spec job.toml", "job.toml has none"),
         ("chaos worker-hung --spec job.toml --set a=1", "unknown key"),
+        (
+            "chaos worker-hung --spec job.toml --set training.data_shards=2",
+            "add `--set training.data_shards=3`",
+        ),
     ] {
         let output = dir.convoy(&Vec::from_iter(line.split(' ')));
         assert_eq!(output.code, Some(2), "{}", output.stderr);

@@ -12,7 +12,7 @@ use convoy_cli::settings::{Setting, parse_spec, spec_text};
 use convoy_client::Caller;
 use convoy_common::bucket::is_bucket;
 use convoy_common::document::resolve_paths;
-use convoy_common::spec::{JobSpec, Reproducibility};
+use convoy_common::spec::{JobSpec, Reproducibility, WorkerCountError};
 use convoy_documents::scenario::{Action, Scenario};
 use convoy_proto::v1;
 
@@ -114,8 +114,21 @@ fn build_spec(scenario: &Scenario, local: Option<&LocalCluster>) -> anyhow::Resu
     if let Some(epochs) = job.epochs {
         spec.training.set_epochs(epochs);
     }
-    spec.check_workers(job.workers)?;
+    check_workers(&spec, job.workers)?;
     Ok(spec)
+}
+
+/// Checks that `spec` allows the scenario's number of workers, which no flag changes.
+pub(super) fn check_workers(spec: &JobSpec, workers: u32) -> Result<(), UsageError> {
+    spec.check_workers(workers).map_err(|error| {
+        let key = match error {
+            WorkerCountError::MoreThanShards { .. } => "training.data_shards",
+            WorkerCountError::TooFew { .. } => "elastic.min_workers",
+            WorkerCountError::TooMany { .. } => "elastic.max_workers",
+        };
+        let hint = format!("the scenario has job.workers = {workers}; add `--set {key}={workers}`");
+        UsageError(error.diagnostic().hint(hint))
+    })
 }
 
 fn synthetic_spec(scenario: &Scenario, local: &LocalCluster) -> anyhow::Result<JobSpec> {
