@@ -163,6 +163,11 @@ def assert_refused(data, read, phrase="reading them changes dataset.data", **opt
         raise AssertionError(f"{read} with {options} was accepted")
 
 
+def test_difference_is_confirmed_even_if_no_time_for_comparisons_is_left(monkeypatch):
+    monkeypatch.setattr(sample_check, "INITIAL_CREDIT_S", -1e9)
+    assert_refused(None, lambda self, index: random.Random().random(), "with the same seed")
+
+
 def record(index):
     return index.to_bytes(2, "little") * 1500
 

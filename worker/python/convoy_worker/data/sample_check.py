@@ -106,7 +106,9 @@ class SampleCheck:
         self.latest_load = now
         self.enter_epoch(request.epoch)
         split = self.training if request.is_training else self.validation
-        is_due = not split.was_compared or (self.rules.keeps_comparing and self.credit_s > 0)
+        # A difference is confirmed with the next batch, so that a slow machine finds it as early.
+        may_compare = self.credit_s > 0 or split.latest_differed
+        is_due = not split.was_compared or (self.rules.keeps_comparing and may_compare)
         # Only diagnostics ask for selected rows of a batch.
         is_diagnostic = request.rows is not None
         if not is_due or is_diagnostic or split.is_unreproducible:
