@@ -11,6 +11,7 @@ use convoy_cli::inputs::InputUploader;
 use convoy_cli::settings::{Setting, parse_spec, spec_text};
 use convoy_client::Caller;
 use convoy_common::bucket::is_bucket;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::document::resolve_paths;
 use convoy_common::spec::{JobSpec, Reproducibility, WorkerCountError};
 use convoy_documents::scenario::{Action, Scenario};
@@ -84,6 +85,7 @@ pub(super) fn read_spec(path: &Path, scenario: &Scenario) -> anyhow::Result<JobS
         let hint = "use an s3:// or gs:// address for its data, or for checkpoints.folder";
         return Err(error.hint(hint).into());
     }
+    check_workers(&spec, scenario.job.workers)?;
     if let Some(address) = &mut spec.checkpoints.bucket {
         *address = format!("{}/{BUCKET_SUBFOLDER}", address.trim_end_matches('/'));
     }
@@ -114,12 +116,11 @@ fn build_spec(scenario: &Scenario, local: Option<&LocalCluster>) -> anyhow::Resu
     if let Some(epochs) = job.epochs {
         spec.training.set_epochs(epochs);
     }
-    check_workers(&spec, job.workers)?;
     Ok(spec)
 }
 
 /// Checks that `spec` allows the scenario's number of workers, which no flag changes.
-pub(super) fn check_workers(spec: &JobSpec, workers: u32) -> Result<(), UsageError> {
+fn check_workers(spec: &JobSpec, workers: u32) -> Result<(), UsageError> {
     spec.check_workers(workers).map_err(|error| {
         let key = match error {
             WorkerCountError::MoreThanShards { .. } => "training.data_shards",
@@ -127,7 +128,10 @@ pub(super) fn check_workers(spec: &JobSpec, workers: u32) -> Result<(), UsageErr
             WorkerCountError::TooMany { .. } => "elastic.max_workers",
         };
         let hint = format!("the scenario has job.workers = {workers}; add `--set {key}={workers}`");
-        UsageError(error.diagnostic().hint(hint))
+        UsageError(Diagnostic {
+            hints: vec![hint],
+            ..error.diagnostic()
+        })
     })
 }
 
@@ -150,7 +154,9 @@ fn synthetic_spec(scenario: &Scenario, local: &LocalCluster) -> anyhow::Result<J
     if settings.is_empty() {
         return Ok(spec);
     }
-    parse_spec(spec_text(&spec)?.as_bytes(), "the synthetic job", &settings)
+    let spec = parse_spec(spec_text(&spec)?.as_bytes(), "the synthetic job", &settings)?;
+    check_workers(&spec, scenario.job.workers)?;
+    Ok(spec)
 }
 
 /// Whether the spec trains with bitwise reproducibility.

@@ -7,7 +7,7 @@ use convoy_cli::formatting::count;
 use convoy_documents::scenario::{Action, FaultSpec, Scenario};
 
 use super::arguments::ChaosArguments;
-use super::job::{EPOCHS, check_workers, no_job_error, parse_settings, read_spec};
+use super::job::{EPOCHS, no_job_error, parse_settings, read_spec};
 
 macro_rules! built_in {
     ($($name:literal),*) => {
@@ -60,11 +60,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
                 let reason = format!("{source}: there is no file {}", spec.display());
                 return Err(UsageError::new(reason).into());
             }
-            Some(path) => {
-                let spec = read_spec(path, &scenario)?;
-                check_workers(&spec, scenario.job.workers)?;
-                spec.training.epochs
-            }
+            Some(spec) => read_spec(spec, &scenario)?.training.epochs,
             None => EPOCHS,
         };
         for fault in &scenario.fault {
