@@ -14,6 +14,7 @@ use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
+use convoy_state_machine::cluster::SKIPPED_NUMBERS;
 use convoy_status::JobState;
 use harness::{Run, TestBench, convoy, signal};
 
@@ -421,8 +422,8 @@ impl TrainingJob {
             goodput.wall_seconds < max_seconds,
             "{goodput:?} within {trained_ms} ms"
         );
-        // The recovery of a cluster skips 1,000 generation numbers.
-        let was_idle = times.idle_ms > 0 || view.generation > 1_000;
+        // The recovery of a cluster skips generation numbers.
+        let was_idle = times.idle_ms > 0 || view.generation > SKIPPED_NUMBERS;
         let time = view.time.expect("the job has had slots");
         assert_time_adds_up(&time, times, was_idle);
         goodput

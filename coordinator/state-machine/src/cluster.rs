@@ -62,7 +62,7 @@ use crate::version::ClusterVersion;
 
 use clients::Clients;
 use job_table::JobTable;
-pub use recovery::Recovery;
+pub use recovery::{Recovery, SKIPPED_NUMBERS};
 
 /// The replicated state.
 ///

@@ -30,7 +30,7 @@ use crate::version::ClusterVersion;
 /// How many job and generation numbers to skip. Users read these numbers, so they are kept small
 /// instead of being derived from the clock. If the lost cluster used more, each job's owner token
 /// and attempt ids still keep their files apart.
-const SKIPPED_NUMBERS: u64 = 1_000;
+pub const SKIPPED_NUMBERS: u64 = 1_000;
 
 /// The newest recovery of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
