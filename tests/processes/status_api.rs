@@ -1,11 +1,10 @@
 //! Tests the status API, dashboard and metrics of a running job with external tools.
 
 use std::collections::BTreeSet;
-use std::env;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use harness::{TestFolder, convoy, eventually};
@@ -29,8 +28,7 @@ pub(crate) fn assert_passes(command: &mut Command) {
 }
 
 pub(crate) fn browser_test(file: &str) -> Command {
-    let node = env::var_os("CONVOY_NODE").map_or_else(|| PathBuf::from("node"), PathBuf::from);
-    let mut test = Command::new(node);
+    let mut test = Command::new("node");
     test.args(["--test", file])
         .current_dir(root().join("tests/browser"));
     test

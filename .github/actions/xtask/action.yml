@@ -14,6 +14,9 @@ runs:
     - uses: actions/setup-python@v6
       with:
         python-version: "3.11"
+    - uses: actions/setup-node@v6
+      with:
+        node-version: "26"
     - uses: mamba-org/setup-micromamba@v2
     - name: Install the toolchain of rust-toolchain.toml
       shell: bash

@@ -11,7 +11,7 @@ use crate::{node, system_packages};
 /// Holds the tests and their npm package list.
 const FOLDER: &str = "tests/browser";
 
-/// Installs Chromium, Node.js and the npm packages that the tests need.
+/// Installs Chromium and the npm packages that the tests need.
 pub(crate) fn ensure(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     let description = "needed by the dashboard tests";
     steps.run("Chromium", description, system_packages::ensure_chromium)?;
@@ -23,7 +23,7 @@ pub(crate) fn ensure(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
 /// else all.
 pub(crate) fn test(workspace: &Workspace, name: Option<&str>, cores: usize) -> Result<Command> {
     let folder = workspace.root.join(FOLDER);
-    let mut test = Command::new(node::path(workspace));
+    let mut test = Command::new("node");
     test.args(["--test", "--test-reporter=spec"]);
     // By default Node leaves one core free, so on two cores it would run the files serially.
     test.arg(format!("--test-concurrency={cores}"));

@@ -39,8 +39,7 @@ pub(crate) fn ensure_linters(workspace: &Workspace, steps: &mut Steps) -> Result
 /// Runs the installed linters, stopping at the first one that reports a problem.
 pub(crate) fn lint(workspace: &Workspace, steps: &mut Steps) -> Result<()> {
     python::TORCHVISION.ensure(workspace, steps)?;
-    let node = node::path(workspace);
-    let linters = Linters::new(workspace, &node, &workspace.root);
+    let linters = Linters::new(workspace, &workspace.root);
     let scripts = Scripts::find(&workspace.root)?;
     for linter in Linter::ALL {
         let (name, description) = linter.name_and_description();
@@ -90,18 +89,13 @@ impl Linter {
 /// The installed linters, with the workspace's configuration.
 struct Linters<'a> {
     workspace: &'a Workspace,
-    node: &'a Path,
     /// The folder that script paths are relative to.
     tree: &'a Path,
 }
 
 impl<'a> Linters<'a> {
-    fn new(workspace: &'a Workspace, node: &'a Path, tree: &'a Path) -> Self {
-        Self {
-            workspace,
-            node,
-            tree,
-        }
+    fn new(workspace: &'a Workspace, tree: &'a Path) -> Self {
+        Self { workspace, tree }
     }
 
     /// Runs `linter`. Any findings are returned as an error.
@@ -201,7 +195,7 @@ impl<'a> Linters<'a> {
 
     fn npm_program(&self, path: &str) -> Command {
         let modules = self.workspace.root.join(NPM_FOLDER).join("node_modules");
-        let mut command = Command::new(self.node);
+        let mut command = Command::new("node");
         command.arg(modules.join(path)).current_dir(self.tree);
         command
     }

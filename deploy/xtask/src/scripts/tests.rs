@@ -1,5 +1,3 @@
-use std::env;
-
 use tempfile::TempDir;
 
 use super::files::EXEMPT_LIST;
@@ -41,9 +39,8 @@ fn lint(linter: Linter, files: &[(&str, &str)]) -> Option<String> {
         convoy_skip::report_skipped("needs the linters, which `cargo xtask lint` installs");
         return None;
     }
-    let node = PathBuf::from(env::var_os("CONVOY_NODE").unwrap_or_else(|| "node".into()));
     let scripts = Scripts::find(tree.path()).unwrap();
-    let result = Linters::new(&workspace, &node, tree.path()).run(linter, &scripts);
+    let result = Linters::new(&workspace, tree.path()).run(linter, &scripts);
     Some(
         result
             .err()

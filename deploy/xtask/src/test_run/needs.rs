@@ -8,7 +8,7 @@ use anyhow::Result;
 use crate::python::{self, Packages};
 use crate::steps::Steps;
 use crate::workspace::Workspace;
-use crate::{browser, conda, node, scripts, setup, system_packages};
+use crate::{browser, conda, scripts, setup, system_packages};
 
 const S3_SERVER_FOLDER: &str = "seaweedfs";
 const S3_SERVER_PACKAGE: &str = "seaweedfs=4.18";
@@ -91,9 +91,6 @@ impl Need {
     /// Sets the environment variables through which the tests run by `command` find this
     /// dependency. The other Python packages need none, because tests look for them in `.tools`.
     pub(super) fn configure(self, workspace: &Workspace, command: &mut Command) {
-        if matches!(self, Self::Browser | Self::Linters) {
-            command.env("CONVOY_NODE", node::path(workspace));
-        }
         if self == Self::S3Server {
             let folder = workspace.tools().join(S3_SERVER_FOLDER);
             command.env("CONVOY_WEED", folder.join(S3_SERVER_PROGRAM));

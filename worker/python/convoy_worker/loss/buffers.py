@@ -29,7 +29,7 @@ NOT_FINITE_BASE = 0.5 + 2.0**-25
 
 def find_buffer(module: nn.Module, key: str) -> Tensor | None:
     # The `_buffers` of a TorchScript module have no `get`.
-    return module._buffers[key] if key in module._buffers else None  # noqa: SIM401
+    return module._buffers[key] if key in module._buffers else None
 
 
 def views_like(vector: Tensor, buffers: list[Tensor]) -> list[Tensor]:

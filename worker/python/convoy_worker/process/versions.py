@@ -49,7 +49,7 @@ PYTHON = Library("Python", (3, 10), (3, 15))
 TORCH = Library("torch", (2, 5), (2, 16))
 TRANSFORMERS = Library("transformers", (4, 50), (5, 27))
 LIGHTNING = Library("Lightning", (2, 1), (2, 6))
-DATASETS = Library("datasets", (3, 6), (5, 2))
+DATASETS = Library("datasets", (3, 6), (5, 3))
 WEBDATASET = Library("webdataset", (0, 2), (1, 0))
 # These are patched if a script imports them, but any version is accepted.
 ACCELERATE = Library("accelerate", (1, 5), (1, 16))
