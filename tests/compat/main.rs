@@ -1,5 +1,4 @@
 //! Compatibility with released commits: their interfaces still exist and their files still open.
-#![expect(clippy::unwrap_used, reason = "a failed test step should panic")]
 
 mod buckets;
 mod help;

@@ -1,7 +1,6 @@
 //! End-to-end tests on GPUs. They run on the stand-in (fake GPUs), or on real GPUs from the bundle
 //! of `cargo xtask gpu-bundle`. The bundle has no source tree, so tests compile in the files they
 //! need.
-#![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod allocation;
 mod built_in_tasks;

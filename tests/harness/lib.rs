@@ -1,6 +1,5 @@
 //! The harness for end-to-end tests: runs `convoy` with real agents and workers, and tracks the
 //! processes and files that they leave behind.
-#![expect(clippy::unwrap_used, reason = "a test that can't go on should panic")]
 
 mod built_in_tasks;
 pub mod capture;

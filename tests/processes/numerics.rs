@@ -238,12 +238,12 @@ fn find_weight_pattern(checkpoint: &Path) -> Vec<u8> {
     let manifest = find_manifest(checkpoint).unwrap();
     let folder = manifest.parent().unwrap();
     let stored = StoredCheckpoint::open(folder, &read_manifest(&manifest).unwrap()).unwrap();
-    let is_large = |value: &[u8]| f32::from_le_bytes(value.try_into().unwrap()).abs() > 0.1;
+    let is_large = |value: &[u8; 4]| f32::from_le_bytes(*value).abs() > 0.1;
     let tensors = stored.tensors("model.");
     let mut convolutions = tensors.filter(|tensor| tensor.shape.len() == 4);
     let result = convolutions.find_map(|tensor| {
-        let mut runs = tensor.bytes.chunks_exact(16);
-        let run = runs.find(|run| run.chunks_exact(4).all(is_large))?;
+        let mut runs = tensor.bytes.as_chunks::<16>().0.iter();
+        let run = runs.find(|run| run.as_chunks().0.iter().all(is_large))?;
         Some(run.to_vec())
     });
     result.expect("weights of the first layer are as large")
@@ -295,7 +295,7 @@ fn resident_ranges(pid: u32) -> Vec<Range<u64>> {
         let first_entry = from / PAGE_BYTES * ENTRY_BYTES;
         page_map.read_exact_at(&mut entries, first_entry).unwrap();
         let pages = (from..to).step_by(PAGE_BYTES as usize);
-        for (page, entry) in pages.zip(entries.chunks_exact(ENTRY_BYTES as usize)) {
+        for (page, entry) in pages.zip(entries.as_chunks::<{ ENTRY_BYTES as usize }>().0) {
             let is_present = entry[7] & 0x80 != 0;
             if !is_present {
                 continue;

@@ -1,8 +1,6 @@
 //! Simulates commands on nodes that get spot notices or whose agents restart, under the production
 //! coordinator. No file may be lost, and no command may run again after it has succeeded.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the schedule")]
-
 mod coordinator;
 mod node;
 

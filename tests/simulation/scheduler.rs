@@ -3,7 +3,6 @@
 //!
 //! Workers are modelled only by the time they take. [`crate::world`] checks that resizing loses no
 //! step.
-#![expect(clippy::unwrap_used, reason = "a panic fails the schedule")]
 
 mod checks;
 pub(crate) mod commands;

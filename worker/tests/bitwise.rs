@@ -240,8 +240,8 @@ fn shrink_magnitudes(trainer: &mut Trainer) {
         .tensors
         .iter_mut()
         .find(|tensor| tensor.name == "state.magnitudes");
-    for bytes in magnitudes.unwrap().bytes.chunks_exact_mut(4) {
-        let magnitude = f32::from_le_bytes(bytes.try_into().unwrap());
+    for bytes in magnitudes.unwrap().bytes.as_chunks_mut().0 {
+        let magnitude = f32::from_le_bytes(*bytes);
         bytes.copy_from_slice(&(magnitude / 1_000.0).to_le_bytes());
     }
     trainer.restore(&state).unwrap();

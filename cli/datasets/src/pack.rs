@@ -1,7 +1,6 @@
 //! Packs images into WebDataset shards for `convoy data pack`. Other loaders can read them too;
 //! `_info.json` is written for timm, and an index beside each shard for streaming.
 
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::{fs, thread};
@@ -160,9 +159,8 @@ fn pack_split(
                 let prepare = |index: usize| prepare_image(files, images, samples[index], options);
                 // Each image's own result is wrapped in `Ok`, so that errors are handled in order
                 // below.
-                let Ok(prepared) = parallel_map(threads, samples.len(), |index| {
-                    Ok::<_, Infallible>(prepare(index))
-                });
+                let Ok(prepared) =
+                    parallel_map(threads, samples.len(), |index| Ok::<_, !>(prepare(index)));
                 for (sample, image) in samples.iter().zip(prepared) {
                     // The closure can only return an I/O error, so keep the real one aside.
                     let image = image.map_err(|error| {

@@ -105,9 +105,11 @@ fn decode_hex(content: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         b'0'..=b'9' => digit - b'0',
         digit => digit.to_ascii_lowercase() - b'a' + 10,
     };
+    let (pairs, _) = line.as_chunks();
     decoded.extend(
-        line.chunks_exact(2)
-            .map(|pair| nibble(pair[0]) << 4 | nibble(pair[1])),
+        pairs
+            .iter()
+            .map(|&[high, low]| nibble(high) << 4 | nibble(low)),
     );
     Some(decoded)
 }

@@ -17,7 +17,6 @@ use convoy_common::document::{self, Document, DocumentErrors};
 use convoy_common::limits::MAX_SPEC_BYTES;
 
 /// The exit code for `error`: 2 for an invalid document, as for a usage error, and otherwise 1.
-#[must_use]
 pub fn exit_code(error: &anyhow::Error) -> ExitCode {
     match error.is::<DocumentErrors>() {
         true => ExitCode::from(2),

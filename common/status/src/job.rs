@@ -326,7 +326,7 @@ impl From<v1::ClassResult> for ClassResult {
             name: class.name,
             samples: class.samples,
             correct: class.correct,
-            confused_with: Some(class.confused_with).filter(|_| class.confused > 0),
+            confused_with: (class.confused > 0).then_some(class.confused_with),
             confused: class.confused,
         }
     }

@@ -49,7 +49,7 @@ impl MinUploadRate {
         let lowest = MIN_LINK_BYTES_PER_SECOND / MAX_CONNECTIONS as u64;
         let halve = |rate: u64| (rate > lowest).then_some(rate / 2);
         // An error only means that the rate is already at its minimum.
-        let _ = (self.bytes_per_second).fetch_update(Ordering::Relaxed, Ordering::Relaxed, halve);
+        let _ = (self.bytes_per_second).try_update(Ordering::Relaxed, Ordering::Relaxed, halve);
     }
 }
 

@@ -1,7 +1,6 @@
 //! Fuzz targets for authentication: cluster key files, the headers that prove knowledge of the key,
 //! tokens and certificates.
 
-use std::convert::Infallible;
 use std::fs::{self, Permissions};
 use std::future::{Ready, ready};
 use std::os::unix::fs::PermissionsExt;
@@ -100,10 +99,10 @@ const REACHED_HEADER: &str = "asked";
 
 impl Service<Request<Body>> for StubService {
     type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Ready<Result<Response<Body>, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<Response<Body>, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 
@@ -137,7 +136,7 @@ pub(crate) fn fuzz_call_proof(bytes: &[u8]) {
     assert_unauthenticated(client.call(Request::new(Body::empty())).now_or_never());
 }
 
-fn assert_unauthenticated(response: Option<Result<Response<Body>, Infallible>>) {
+fn assert_unauthenticated(response: Option<Result<Response<Body>, !>>) {
     let Ok(response) = response.expect("nothing is waited for");
     let status = Status::from_header_map(response.headers()).expect("a refusal has a status");
     assert_eq!(status.code(), Code::Unauthenticated, "{status}");

@@ -21,7 +21,7 @@ fn tar_seed() -> Vec<u8> {
 /// Mutations would almost never get past the checksums, so they are repaired in a second attempt.
 pub(crate) fn fuzz_tar(bytes: &[u8]) {
     let mut repaired = bytes.to_vec();
-    for block in repaired.chunks_exact_mut(512) {
+    for block in repaired.as_chunks_mut::<512>().0 {
         let mut header = tar::Header::from_byte_slice(block).clone();
         if header.as_gnu().is_some() {
             header.set_cksum();

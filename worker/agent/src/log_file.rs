@@ -1,7 +1,6 @@
 //! The log file of one worker incarnation (process): creating it, capping its size, and reading its
 //! last lines for the exit report.
 
-use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
 use std::future::pending;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
@@ -72,13 +71,13 @@ impl LogFile {
 
     /// Frees the oldest part whenever the log is too large. Offsets don't change, so readers that
     /// follow the log miss nothing.
-    pub(crate) async fn trim_periodically(&self) -> Infallible {
+    pub(crate) async fn trim_periodically(&self) -> ! {
         loop {
             sleep(TRIM_PERIOD).await;
             if let Err(error) = free_oldest(&self.file, MAX_BYTES, RETAINED_BYTES) {
                 let log = self.path.display();
                 tracing::warn!(%error, %log, "cannot trim a log, which may fill the disk");
-                return pending().await;
+                pending::<!>().await;
             }
         }
     }

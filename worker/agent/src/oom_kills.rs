@@ -4,7 +4,6 @@
 //! kernel counts OOM kills per memory cgroup, whichever limit was reached. A `SIGKILL`
 //! shortly after the counter of the worker's cgroup increases is attributed to the OOM killer.
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -46,7 +45,7 @@ impl OomKills {
     }
 
     /// Keeps reading the count.
-    pub(crate) async fn watch(&mut self) -> Infallible {
+    pub(crate) async fn watch(&mut self) -> ! {
         loop {
             tokio::time::sleep(READ_PERIOD).await;
             self.read(Instant::now());

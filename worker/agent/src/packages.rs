@@ -8,7 +8,6 @@
 pub(crate) mod labels;
 mod uv_process;
 
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,7 +123,7 @@ impl Installation<'_> {
 
     /// Shows uv's activity as the job's status. Every update counts as progress, because a compiler
     /// may be silent for a long time; uv's own time limit catches a hang.
-    async fn report_progress(&self, layer: &Layer, log: &LogFile) -> Infallible {
+    async fn report_progress(&self, layer: &Layer, log: &LogFile) -> ! {
         loop {
             tokio::time::sleep(STATUS_PERIOD).await;
             // The zeros are the bytes done and the total, which are not known for uv.

@@ -4,7 +4,6 @@
 mod launch;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -274,7 +273,7 @@ async fn supervise(
         } else {
             child.begin_stop(context.stop_grace);
         }
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     };
     let violation = tokio::select! {
         biased;

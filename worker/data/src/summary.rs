@@ -54,7 +54,9 @@ fn hashes(task: &Task, sample: &Sample<'_>, pixels: &[u8]) -> (u64, u64) {
     let inputs = inputs.map(|values| hash_values(values));
     let target_hashes = targets(task, sample).map(|(kind, values)| match kind {
         // Summed, so that the order of the boxes does not matter.
-        FieldKind::Boxes { .. } => boxes(values).map(hash_values).fold(0, u64::wrapping_add),
+        FieldKind::Boxes { .. } => boxes(values)
+            .map(|row| hash_values(row))
+            .fold(0, u64::wrapping_add),
         // An image may have several valid captions, so text does not count as a different target.
         FieldKind::Text { .. } | FieldKind::View => 0,
         FieldKind::Class
@@ -135,9 +137,9 @@ fn is_uniform(pixels: &[u8], [channels, height, width]: [usize; 3]) -> bool {
 }
 
 /// The rows that hold a box. Index 4 is the class, which is [`MISSING`] in padding rows.
-fn boxes(values: &[f32]) -> impl Iterator<Item = &[f32]> {
-    let rows = values.chunks_exact(BOX_VALUES);
-    rows.filter(|row| row[4] != MISSING)
+fn boxes(values: &[f32]) -> impl Iterator<Item = &[f32; BOX_VALUES]> {
+    let (rows, _) = values.as_chunks();
+    rows.iter().filter(|row| row[4] != MISSING)
 }
 
 fn hash(bytes: &[u8]) -> u64 {

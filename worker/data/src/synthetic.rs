@@ -263,7 +263,9 @@ mod tests {
             let class = trial % 10;
             let mut image = dataset.image(class, mix(u64::from(trial) + 1_000_000));
             if trial % 20 < 10 {
-                image.chunks_exact_mut(16).for_each(<[u8]>::reverse);
+                for row in image.as_chunks_mut::<16>().0 {
+                    row.reverse();
+                }
             }
             let distance = |mean: &Vec<f64>| -> f64 {
                 mean.iter()

@@ -157,6 +157,8 @@ const bool is_allocator_set = [] {
   // the buffers of a restore are released soon.
   constexpr long PURGE_DELAY_MS = 10'000;
   mi_option_set(mi_option_purge_delay, PURGE_DELAY_MS);
+  // By default, the delay is multiplied for arenas, which hold those buffers.
+  mi_option_set(mi_option_arena_purge_mult, 1);
   c10::SetCPUAllocator(new TensorAllocator);
   return true;
 }();

@@ -248,8 +248,10 @@ fn largest_difference(left: &Snapshot, right: &Snapshot) -> f32 {
         model
             .flat_map(|t| {
                 t.bytes
-                    .chunks_exact(4)
-                    .map(|b| f32::from_le_bytes(b.try_into().unwrap()))
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .map(|b| f32::from_le_bytes(*b))
                     .collect::<Vec<_>>()
             })
             .collect()
@@ -532,8 +534,10 @@ fn initialization_matches_pytorch_and_depends_only_on_the_seed() {
         .unwrap();
     let values: Vec<f64> = conv2
         .bytes
-        .chunks_exact(4)
-        .map(|b| f64::from(f32::from_le_bytes(b.try_into().unwrap())))
+        .as_chunks()
+        .0
+        .iter()
+        .map(|b| f64::from(f32::from_le_bytes(*b)))
         .collect();
     let bound = 1.0 / (32.0f64 * 9.0).sqrt();
     let deviation = (values.iter().map(|v| v * v).sum::<f64>() / values.len() as f64).sqrt();

@@ -2,7 +2,6 @@
 //! the same code, so only one worker's log is read.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use convoy_cli::Interrupt;
@@ -80,7 +79,7 @@ impl ScriptWarnings {
     }
 
     /// Shows warnings as they appear. It can be cancelled at any time.
-    async fn follow(&mut self) -> Infallible {
+    async fn follow(&mut self) -> ! {
         loop {
             sleep(POLL_INTERVAL).await;
             if !self.printer.is_silent()

@@ -63,7 +63,7 @@ pub fn summary_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
         ("outcome", Some(outcome(summary.outcome).to_owned())),
         (
             "reason",
-            Some(summary.reason.clone()).filter(|_| summary.outcome != Outcome::Finished),
+            (summary.outcome != Outcome::Finished).then(|| summary.reason.clone()),
         ),
         ("epochs", Some(epochs(summary))),
         ("steps", Some(formatting::grouped(summary.steps))),
@@ -86,7 +86,7 @@ pub fn summary_rows(summary: &RunSummary, folder: &Path) -> Vec<(&'static str, S
     let details = [
         (
             "workers",
-            Some(summary.workers.to_string()).filter(|_| summary.workers > 0),
+            (summary.workers > 0).then(|| summary.workers.to_string()),
         ),
         ("audit", summary.audit.clone()),
         (

@@ -1,6 +1,5 @@
 //! Continues a finished `convoy run` with `convoy finish`.
 
-use std::convert::Infallible;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -62,7 +61,7 @@ fn exec(
     job: &JobId,
     summary_file: Option<&Path>,
     arguments: &RunArguments,
-) -> anyhow::Result<Infallible> {
+) -> anyhow::Result<!> {
     let mut command = Command::new(program);
     command.args(["finish", job.as_str()]);
     command.arg("--work-dir").arg(&arguments.options.work_dir);

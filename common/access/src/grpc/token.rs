@@ -171,8 +171,9 @@ fn decode_hex(bytes: &mut [u8; PROOF_BYTES], text: &str) -> Option<()> {
         return None;
     }
     let value = |digit: u8| char::from(digit).to_digit(16);
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = u8::try_from(value(pair[0])? << 4 | value(pair[1])?).ok()?;
+    let (pairs, _) = digits.as_chunks();
+    for (byte, &[high, low]) in bytes.iter_mut().zip(pairs) {
+        *byte = u8::try_from(value(high)? << 4 | value(low)?).ok()?;
     }
     Some(())
 }

@@ -109,9 +109,8 @@ pub(super) fn decode_header(
         let reason = "checksum mismatch in the snapshot's header";
         return Err(JournalError::corrupt(name, 0, reason));
     }
-    let mut ids = header[FIXED_HEADER_BYTES..]
-        .chunks_exact(8)
-        .map(|bytes| u64_at(bytes, 0));
+    let (ids, _) = header[FIXED_HEADER_BYTES..].as_chunks::<8>();
+    let mut ids = ids.iter().map(|bytes| u64_at(bytes, 0));
     // Each call takes its ids from the front of `ids`, so the calls must be in file order.
     let mut group = |group_index: usize| -> Vec<u64> {
         let count = to_usize(u64::from(u32_at(header, 40 + group_index * 4)));

@@ -1,7 +1,6 @@
 //! HTTP handlers for cluster events (paged or as server-sent events) and for live updates of a job.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -229,7 +228,7 @@ fn sse_response(
     messages: impl Stream<Item = Message> + Send + 'static,
 ) -> Response {
     let opening = stream::once(async { opening.retry(RECONNECT_DELAY) });
-    let messages = opening.chain(messages).map(Ok::<_, Infallible>);
+    let messages = opening.chain(messages).map(Ok::<_, !>);
     // Keeps nginx from buffering the events.
     let unbuffered = [("x-accel-buffering", "no")];
     (

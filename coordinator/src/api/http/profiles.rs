@@ -1,7 +1,5 @@
 //! HTTP handlers that show where a running job spends its time: stack traces and profiles.
 
-use std::convert::Infallible;
-
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -100,7 +98,7 @@ pub(super) async fn trace(
     Checked(Path(job)): Checked<Path<String>>,
 ) -> Result<Response, ApiError> {
     let profile = convert::profile(api.newest_profile(&job).await?, |_| true);
-    let parts = trace_parts(profile.workers).map(Ok::<_, Infallible>);
+    let parts = trace_parts(profile.workers).map(Ok::<_, !>);
     let body = Body::from_stream(stream::iter(parts));
     Ok(([(CONTENT_TYPE, "application/json")], body).into_response())
 }

@@ -6,7 +6,6 @@
 //! both directions. A blocked connection stays open and silent, as if its cable were cut.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -136,7 +135,7 @@ impl Relay {
         self: &Arc<Self>,
         listener: &TcpListener,
         worker_address: SocketAddr,
-    ) -> Infallible {
+    ) -> ! {
         let permits = Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS));
         loop {
             // The semaphore is never closed. Excess connections wait in the listen backlog.

@@ -4,7 +4,6 @@
 //! limit. They may be on a file server that hangs, so the agent's loop never touches them.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
@@ -55,9 +54,9 @@ impl Drop for Registration<'_> {
 impl WatchedWorkers {
     /// Keeps reading the worker's steps until the future is dropped. `files` is `None` for a worker
     /// that is not watched.
-    pub(crate) async fn follow(&self, worker: &WorkerRef, files: Option<WatchFiles>) -> Infallible {
+    pub(crate) async fn follow(&self, worker: &WorkerRef, files: Option<WatchFiles>) -> ! {
         let Some(files) = files else {
-            return std::future::pending().await;
+            std::future::pending::<!>().await
         };
         let _registration = Registration {
             workers: self,

@@ -4,7 +4,6 @@
 //! The TCP ring carries none of these operations. It is watched only to detect lost peers.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -98,7 +97,7 @@ pub(super) fn check_timeout(
 
 impl ProgressThread {
     /// The main loop: checks for failures, launches what is queued and completes what has finished.
-    fn serve(&mut self, queue: &Queue<DeviceRequest>) -> Result<Infallible, CollectiveError> {
+    fn serve(&mut self, queue: &Queue<DeviceRequest>) -> Result<!, CollectiveError> {
         self.device.make_current()?;
         loop {
             let is_busy = !self.in_flight.is_empty();

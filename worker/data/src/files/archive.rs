@@ -108,10 +108,8 @@ impl Archive {
         for index in 0..zip.len() {
             files.report_progress()?;
             let entry = zip.by_index_raw(index).map_err(damaged)?;
-            // macOS writes UTF-8 names without setting the UTF-8 flag.
-            let name = str::from_utf8(entry.name_raw())
-                .unwrap_or(entry.name())
-                .replace('\\', "/");
+            // This also reads the UTF-8 names that macOS writes without setting the UTF-8 flag.
+            let name = entry.name().map_err(damaged)?.replace('\\', "/");
             if name.ends_with('/') || entry.is_symlink() {
                 continue;
             }

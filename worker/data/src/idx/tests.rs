@@ -251,7 +251,9 @@ fn little_endian_header_is_detected() {
     let swap_endianness = |path: &Path, dimensions: usize| {
         change_bytes(path, |bytes| {
             let header = &mut bytes[4..4 + 4 * dimensions];
-            header.chunks_exact_mut(4).for_each(<[u8]>::reverse);
+            for number in header.as_chunks_mut::<4>().0 {
+                number.reverse();
+            }
         });
     };
     let labels = error_after(|files| swap_endianness(&files.train_labels, 1));

@@ -37,7 +37,7 @@ impl CacheBudget {
         let subtract = |remaining: u64| Some(remaining.saturating_sub(bytes));
         let before = self
             .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
         before.is_ok_and(|remaining| remaining >= bytes)
     }
 }

@@ -233,6 +233,10 @@ impl SegmentCosts {
 
         // Dynamic programming: `best[cut]` is `None` if no segments up to that cut fit.
         let mut best = vec![Some(Prefix::default())];
+        #[expect(
+            clippy::needless_range_loop,
+            reason = "`end` indexes a different row for each start"
+        )]
         for end in 1..last {
             let extend = |start| {
                 Some(Prefix {

@@ -29,8 +29,8 @@ fn scale_magnitudes(trainer: &mut Trainer, factor: f32) {
         .tensors
         .iter_mut()
         .find(|t| t.name == "state.magnitudes");
-    for bytes in magnitudes.unwrap().bytes.chunks_exact_mut(4) {
-        let magnitude = f32::from_le_bytes(bytes.try_into().unwrap());
+    for bytes in magnitudes.unwrap().bytes.as_chunks_mut().0 {
+        let magnitude = f32::from_le_bytes(*bytes);
         bytes.copy_from_slice(&(magnitude * factor).to_le_bytes());
     }
     trainer.restore(&state).unwrap();

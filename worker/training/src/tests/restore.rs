@@ -215,8 +215,10 @@ fn the_average_follows_its_formula() {
         let snapshot = trainer.snapshot().unwrap();
         let bytes = &tensor(&snapshot, &format!("{prefix}.fc2.weight")).bytes;
         bytes
-            .chunks_exact(4)
-            .map(|b| f32::from_le_bytes(b.try_into().unwrap()))
+            .as_chunks()
+            .0
+            .iter()
+            .map(|b| f32::from_le_bytes(*b))
             .collect()
     };
     let mut expected = values(&trainer, "model");

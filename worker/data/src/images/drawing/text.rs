@@ -1,7 +1,5 @@
 //! Text on a drawing, in a bitmap font with Latin, Greek and Cyrillic letters.
 
-use std::convert::Infallible;
-
 use embedded_graphics::mono_font::{
     MonoFont, MonoTextStyle, iso_8859_1, iso_8859_2, iso_8859_5, iso_8859_7, iso_8859_9,
 };
@@ -66,12 +64,9 @@ impl OriginDimensions for Target<'_> {
 
 impl DrawTarget for Target<'_> {
     type Color = Rgb888;
-    type Error = Infallible;
+    type Error = !;
 
-    fn draw_iter<I: IntoIterator<Item = Pixel<Rgb888>>>(
-        &mut self,
-        pixels: I,
-    ) -> Result<(), Infallible> {
+    fn draw_iter<I: IntoIterator<Item = Pixel<Rgb888>>>(&mut self, pixels: I) -> Result<(), !> {
         for Pixel(Point { x, y }, colour) in pixels {
             if let Some(pixel) = self.0.get_pixel_mut_checked(x as u32, y as u32) {
                 *pixel = Rgb([colour.r(), colour.g(), colour.b()]);

@@ -6,7 +6,6 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
 use convoy_inputs::parallel_map;
@@ -128,7 +127,7 @@ fn list_images_by_class(
     // List every folder even after an error, so that the reported error does not depend on thread
     // timing.
     let Ok(lists) = parallel_map(THREADS, classes.len(), |index| {
-        Ok::<_, Infallible>(list_class(index))
+        Ok::<_, !>(list_class(index))
     });
     lists.into_iter().collect()
 }

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use quick_xml::Reader;
+use quick_xml::escape::unescape;
 use quick_xml::events::{BytesStart, Event};
 
 use super::SplitRequest;
@@ -42,12 +43,10 @@ impl Element {
         let mut attributes = BTreeMap::new();
         for attribute in start.attributes() {
             let attribute = attribute.map_err(|error| error.to_string())?;
-            let raw = String::from_utf8_lossy(&attribute.value);
-            let value = quick_xml::escape::unescape(&raw).map_err(|error| error.to_string())?;
-            let key = String::from_utf8_lossy(attribute.key.as_ref());
-            attributes.insert(key.into_owned(), value.into_owned());
+            let value = unescape(&attribute.value).map_err(|error| error.to_string())?;
+            attributes.insert(attribute.key.as_ref().to_owned(), value.into_owned());
         }
-        let name = String::from_utf8_lossy(start.name().as_ref()).into_owned();
+        let name = start.name().as_ref().to_owned();
         Ok(Self { name, attributes })
     }
 
@@ -162,9 +161,7 @@ fn inner_text(
     start: &BytesStart<'_>,
 ) -> Result<String, quick_xml::Error> {
     let raw = reader.read_text(start.name())?;
-    Ok(quick_xml::escape::unescape(&raw.decode()?)?
-        .trim()
-        .to_owned())
+    Ok(unescape(&raw)?.trim().to_owned())
 }
 
 /// Reads one split. Samples are in file order, and classes in the order of the declared labels.

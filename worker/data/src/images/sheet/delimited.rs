@@ -67,7 +67,7 @@ impl Delimited {
     /// locales with a decimal comma. A `.txt` file with none of them uses spaces.
     fn detect_separator(&self, line: &str) -> u8 {
         let count = |separator: &u8| count_byte(line, *separator);
-        match [b'\t', b';', b','].into_iter().max_by_key(count) {
+        match b"\t;,".iter().copied().max_by_key(count) {
             Some(separator) if count(&separator) > 0 || !self.is_plain_text => separator,
             Some(_) | None => b' ',
         }

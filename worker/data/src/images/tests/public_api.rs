@@ -78,3 +78,46 @@ fn fixed_image_has_the_same_pixels_on_every_machine() {
     // produce.
     assert_eq!(&digest[..32], "5cd3bab0d5ecacfbc952b179145ee0f0");
 }
+
+/// A TIFF file whose only strip is a JPEG of noise.
+fn jpeg_compressed_tiff() -> Vec<u8> {
+    use ::tiff::tags::{CompressionMethod, PhotometricInterpretation, Tag};
+    const SIDE: u16 = 32;
+    let mut noise = convoy_common::order::SplitMix64::new(1);
+    let pixels = Vec::from_iter((0..3 * SIDE * SIDE).map(|_| noise.draw() as u8));
+    let mut jpeg = Vec::new();
+    jpeg_encoder::Encoder::new(&mut jpeg, 95)
+        .encode(&pixels, SIDE, SIDE, jpeg_encoder::ColorType::Rgb)
+        .unwrap();
+
+    let mut file = std::io::Cursor::new(Vec::new());
+    let mut encoder = ::tiff::encoder::TiffEncoder::new(&mut file).unwrap();
+    let mut directory = encoder.image_directory().unwrap();
+    let offset = directory.write_data(&jpeg[..]).unwrap();
+    for (tag, value) in [
+        (Tag::ImageWidth, SIDE),
+        (Tag::ImageLength, SIDE),
+        (Tag::RowsPerStrip, SIDE),
+        (Tag::SamplesPerPixel, 3),
+        (Tag::BitsPerSample, 8),
+        (Tag::Compression, CompressionMethod::ModernJPEG.to_u16()),
+        (
+            Tag::PhotometricInterpretation,
+            PhotometricInterpretation::RGB.to_u16(),
+        ),
+        (Tag::StripOffsets, offset as u16),
+        (Tag::StripByteCounts, jpeg.len() as u16),
+    ] {
+        directory.write_tag(tag, value).unwrap();
+    }
+    directory.finish().unwrap();
+    file.into_inner()
+}
+
+#[test]
+fn jpeg_compressed_tiff_has_the_pixels_of_earlier_releases() {
+    let image = crate::images::decode::decode(&jpeg_compressed_tiff()).unwrap();
+    let digest = blake3::hash(image.as_raw()).to_hex();
+    // These files are decoded by zune-jpeg, whose version `deny.toml` limits.
+    assert_eq!(&digest[..32], "f89ce9a18f70895cd04a7cb3dde7400f");
+}

@@ -105,7 +105,7 @@ impl Buffer {
             held.checked_add(bytes)
                 .filter(|sum| *sum <= MAX_BUFFERED_BYTES)
         };
-        let reserved = BUFFERED_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let reserved = BUFFERED_BYTES.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         reserved.ok().map(|_| Self(vec![0; bytes as usize].into()))
     }
 }
