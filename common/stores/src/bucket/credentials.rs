@@ -94,7 +94,17 @@ pub(super) fn query_provider<P: ProvideCredential>(
     context: &Context,
     source: &str,
 ) -> LookupResult<P::Credential> {
+    // reqsign creates a Tokio timer when a program supplies a Google identity, and panics without a
+    // runtime. The timer need not fire, since we run the program with a timeout of our own.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .map_err(|error| format!("{source}: {error}"))?;
+    let entered = runtime.enter();
     let result = block_on(provider.provide_credential(context));
+    drop(entered);
+    // Unlike dropping it, this is also allowed inside another runtime.
+    runtime.shutdown_background();
     let result = result.map_err(|error| format!("{source}: {}", with_causes(&error)))?;
     Ok(result.map(|credential| Identity {
         credential,

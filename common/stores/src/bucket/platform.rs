@@ -120,8 +120,17 @@ pub(super) fn read_limited(source: impl Read) -> io::Result<Vec<u8>> {
 
 impl CommandExecute for Host {
     async fn command_execute(&self, program: &str, arguments: &[&str]) -> Result<CommandOutput> {
-        run(program, arguments, PROCESS_TIMEOUT)
-            .map_err(|error| Error::config_invalid(format!("cannot run {program:?}: {error}")))
+        let output = run(program, arguments, PROCESS_TIMEOUT)
+            .map_err(|error| Error::config_invalid(format!("cannot run {program:?}: {error}")))?;
+        if output.success() {
+            return Ok(output);
+        }
+        // reqsign would report only the status, but the program's message usually has the cure.
+        Err(Error::unexpected(format!(
+            "credential process failed with status {}: {}",
+            output.status,
+            String::from_utf8_lossy(&output.stderr).trim()
+        )))
     }
 }
 

@@ -242,6 +242,7 @@ fn failing_profile_does_not_fall_back_to_the_instance_role() {
     let machine = Machine::new();
     for (profile, expected) in [
         ("credential_process = false", "credential process failed"),
+        ("credential_process = ls /expired-login", "/expired-login"),
         (
             "credential_process = no-such-program",
             "cannot run \"no-such-program\"",
@@ -359,6 +360,28 @@ fn google_prefers_federated_identity_to_the_optional_metadata_server() {
         ],
     );
     assert_contains(&error.unwrap_err(), "broken.json");
+}
+
+#[test]
+fn google_federated_identity_may_come_from_a_program() {
+    let machine = Machine::new();
+    let response = machine.write(
+        "response.json",
+        r#"{"version":1,"success":true,"token_type":"urn:ietf:params:oauth:token-type:jwt","id_token":"pod"}"#,
+    );
+    let address = &machine.server.address;
+    let account = format!(
+        r#"{{"type":"external_account","audience":"a","subject_token_type":"urn:ietf:params:oauth:token-type:jwt","token_url":"{address}/google-sts","credential_source":{{"executable":{{"command":"/bin/cat {response}"}}}}}}"#
+    );
+    let account = machine.write("account.json", &account);
+    let variables = [
+        ("GOOGLE_APPLICATION_CREDENTIALS", account.as_str()),
+        ("GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES", "1"),
+    ];
+    assert_eq!(
+        machine.caller("gs", &variables).unwrap(),
+        "Bearer federated"
+    );
 }
 
 #[test]
