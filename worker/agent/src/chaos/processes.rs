@@ -37,7 +37,7 @@ pub(super) fn signal(
 }
 
 /// Suspends a worker until all its [`PauseGuard`]s are dropped. If the agent dies, the kernel
-/// kills the worker even while it is suspended.
+/// kills the worker even while it is suspended, unless it was suspended before its `main` began.
 pub(super) fn pause(
     worker: &WorkerRef,
     process: Option<&Child>,

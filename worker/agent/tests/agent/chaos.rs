@@ -95,12 +95,20 @@ async fn fault_requests_with_the_same_key_are_idempotent() {
     assert!(matches!(other, Outcome::Failure(_)), "{other:?}");
 }
 
+/// Returns the worker's process id, once the worker has asked to be killed with its agent.
+async fn start_waiting_worker(session: &mut Session) -> u32 {
+    session.set_workers(vec![assignment(0, 1, WAIT)]).await;
+    let started = session.started().await;
+    let log = || fs::read_to_string(&started.log_path).unwrap();
+    eventually("the worker waits", || log().contains("waiting")).await;
+    started.pid
+}
+
 #[tokio::test]
 async fn paused_worker_resumes_when_faults_end_and_dies_with_its_agent() {
     let mut coordinator = Coordinator::start().await;
     let (_agent, mut session) = start(&mut coordinator).await;
-    session.set_workers(vec![assignment(0, 1, WAIT)]).await;
-    let pid = session.started().await.pid;
+    let pid = start_waiting_worker(&mut session).await;
     let pause = |for_ms| {
         Fault::PauseWorker(v1::PauseWorker {
             worker: Some(worker(0, 1)),
@@ -212,8 +220,7 @@ async fn throttled_node_suspends_a_later_worker_until_the_fault_is_cleared() {
 async fn throttled_worker_dies_with_its_agent() {
     let mut coordinator = Coordinator::start().await;
     let (_agent, mut session) = start(&mut coordinator).await;
-    session.set_workers(vec![assignment(0, 1, WAIT)]).await;
-    let pid = session.started().await.pid;
+    let pid = start_waiting_worker(&mut session).await;
     let throttle = v1::Throttle {
         worker: Some(worker(0, 1)),
         for_ms: LONG_MS,
