@@ -177,7 +177,8 @@ pub fn interruptible(program: impl AsRef<OsStr>) -> Command {
 pub fn binary(name: &str) -> PathBuf {
     let build_folder = || {
         let test = std::env::current_exe().unwrap();
-        test.parent().unwrap().parent().unwrap().to_owned()
+        // Cargo puts a test at `PROFILE/build/PACKAGE/HASH/out/TEST`, and programs in `PROFILE`.
+        test.ancestors().nth(5).unwrap().to_owned()
     };
     let folder = std::env::var_os("CONVOY_BIN_DIR").map_or_else(build_folder, PathBuf::from);
     let program = folder.join(name);
