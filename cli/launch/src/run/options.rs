@@ -46,7 +46,7 @@ pub struct RunOptions {
     #[arg(long, value_name = "CODE")]
     pub spot_exit_code: Option<NonZeroU8>,
     /// With --nnodes: mark this machine as one that may vanish. It then runs a coordinator only if
-    /// all machines are ephemeral. Implied by --spot.
+    /// all machines are ephemeral, or if the run resumes from an ephemeral one. Implied by --spot.
     #[arg(long)]
     pub ephemeral: bool,
     /// Address that the coordinator listens on; port 0 selects a free one.
