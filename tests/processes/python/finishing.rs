@@ -55,9 +55,10 @@ fn long_run_continues_the_script_once_and_only_after_the_last_epoch() {
     assert!(!again.contains(RETURNED), "{again}");
     assert_eq!(job.bench.summary()["rest_of_script"], "succeeded");
 
-    // Only the best and the last checkpoint are essential.
-    fs::remove_dir_all(job.path("checkpoints/train-1/step-00000006")).unwrap();
-    job.expect("finish train-1", 0, &[RETURNED, "checkpoint after step 6"]);
+    // Only the best and the last checkpoint are essential. The first one after resuming always
+    // exists, whereas the next is skipped if the first is still being written.
+    fs::remove_dir_all(job.path("checkpoints/train-1/step-00000004")).unwrap();
+    job.expect("finish train-1", 0, &[RETURNED, "checkpoint after step 4"]);
 
     // The job keeps its own copy of the files.
     fs::remove_dir_all(job.path("out")).unwrap();
