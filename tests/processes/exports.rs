@@ -6,6 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use convoy_common::spec::TaskName;
 use convoy_skip::report_skipped;
 use harness::TestBench;
+use harness::python::ScriptJob;
+use image::GrayImage;
 
 const COMPARISON_MESSAGE: &str = "its outputs differ from Convoy's by";
 
@@ -101,4 +103,64 @@ fn long_built_in_tasks_are_exported_in_every_format_and_quantised() {
         bench.expect(&format!("{export} -o a.pt2"), 0, output);
         bench.expect(&format!("{export} -o a.onnx --int8"), 0, metric);
     }
+}
+
+#[test]
+#[ignore = "exports a network twice"]
+fn long_export_says_how_to_normalise_a_second_image() {
+    // The outputs are zero if both inputs are the same picture, and are normalised alike.
+    let module = "
+from torch import nn
+
+class Net(nn.Module):
+    inputs = {'image': 'image', 'other': 'view'}
+    targets = {'label': 'class'}
+
+    def __init__(self):
+        super().__init__()
+        self.classify = nn.Linear(64, 2, bias=False)
+
+    def forward(self, inputs):
+        return self.classify((inputs['image'] - inputs['other']).flatten(1))
+
+def model():
+    return Net()
+";
+    let Some(job) = ScriptJob::new(module) else {
+        return;
+    };
+    for index in 0..16 {
+        let folder = job.path(&format!("pictures/{}", index % 2));
+        fs::create_dir_all(&folder).unwrap();
+        let image = GrayImage::from_fn(8, 8, |x, y| [(index * (x + y)) as u8].into());
+        image.save(folder.join(format!("{index}.png"))).unwrap();
+    }
+    let export = "model export train.py -o net.graph --size 8 --channels 1 --classes 2";
+    job.expect(export, 0, &[]);
+    let spec = "
+name = 'train'
+model = { file = 'net.graph' }
+data = { format = 'images', train = 'pictures', test = 'pictures', mean = [0.25], std = [0.5] }
+training = { epochs = 1, global_batch = 8 }
+optimizer = { name = 'sgd', learning_rate = 0.01 }
+checkpoints = { folder = 'checkpoints' }
+";
+    job.write("train.toml", spec);
+    job.train("--workers 1");
+
+    let note = "the exported model does not normalise its input \"other\"";
+    job.expect("export train-1 -o model.pt2", 0, &[note]);
+    job.run_python(
+        "
+import json, torch
+
+files = {'convoy': ''}
+model = torch.export.load('model.pt2', extra_files=files).module()
+metadata = json.loads(files['convoy'])
+mean, std = (torch.tensor(metadata[key]).reshape(-1, 1, 1) for key in ('mean', 'std'))
+images = torch.linspace(0, 1, 128).reshape(2, 1, 8, 8)
+assert model(images, (images - mean) / std)[-1].abs().max() < 1e-6
+assert model(images, images)[-1].abs().max() > 1e-3
+",
+    );
 }

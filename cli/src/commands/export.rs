@@ -17,7 +17,7 @@ use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::spec::{DataFiles, JobSpec};
-use convoy_common::task::FieldKind;
+use convoy_common::task::{FieldKind, Task};
 use convoy_common::trained::TrainedModel;
 use convoy_data::{ImageReader, Split};
 use convoy_network::{BuiltInNetwork, NetworkDescription, NetworkFile};
@@ -167,6 +167,7 @@ fn export_plan(
             .hint("omit --nms")
             .into());
     }
+    note_normalised_images(&task);
     let data = match (&arguments.data, arguments.int8) {
         (None, true) => Some(write_run_spec(
             arguments,
@@ -196,6 +197,29 @@ fn export_plan(
         "worker": [worker.get_program().to_string_lossy(), "predict", "--model", model.to_string_lossy()],
         "environment": BTreeMap::from_iter(variables),
     }))
+}
+
+/// The exported model normalises only the first image. It can't detect that another one has the
+/// wrong scale, so the user must know.
+fn note_normalised_images(task: &Task) {
+    let is_image = |kind: &FieldKind| matches!(kind, FieldKind::Image | FieldKind::View);
+    for input in &task.inputs {
+        if is_image(&input.kind) {
+            let name = &input.name;
+            let headline = format!("the exported model does not normalise its input {name:?}");
+            let hint = "pass (image - mean) / std, with `mean` and `std` from the file's metadata";
+            emit(&Diagnostic::note(headline).hint(hint));
+        }
+    }
+    for prediction in &task.predictions {
+        if task.kind_of(prediction).is_some_and(is_image) {
+            let name = &prediction.name;
+            let headline = format!("the exported model's output {name:?} is a normalised image");
+            let hint =
+                "compute output * std + mean, with `mean` and `std` from the file's metadata";
+            emit(&Diagnostic::note(headline).hint(hint));
+        }
+    }
 }
 
 /// Writes the splits of `data` that quantisation needs next to `out`. Returns their files, keyed by
@@ -241,6 +265,8 @@ fn metadata(trained: &TrainedModel, network: &NetworkDescription, file: &Weights
         "resize": if images.letterbox { "letterbox" } else { "stretch" },
         "interpolation": images.interpolation,
         "pixels": images.pixels,
+        "mean": images.mean,
+        "std": images.std,
     });
     // A plain classifier resizes the shorter side and crops the centre.
     if network.task.is_none() {
