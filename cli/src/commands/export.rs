@@ -207,7 +207,8 @@ fn note_normalised_images(task: &Task) {
         if is_image(&input.kind) {
             let name = &input.name;
             let headline = format!("the exported model does not normalise its input {name:?}");
-            let hint = "pass (image - mean) / std, with `mean` and `std` from the file's metadata";
+            let hint = "scale the image from 0 to 1, then pass (image - mean) / std, with `mean` \
+                        and `std` from the file's metadata";
             emit(&Diagnostic::note(headline).hint(hint));
         }
     }
