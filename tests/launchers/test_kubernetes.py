@@ -299,7 +299,7 @@ class Kubernetes(unittest.TestCase):
 
     def test_agent_trains_with_a_driver_that_is_only_mounted(self):
         built = Path(os.environ["CONVOY_BIN_DIR"]).glob(
-            "build/*stand-in-*/out/libtorch/torch/lib/libtorch_cuda.so"
+            "build/convoy-gpu-stand-in/*/out/libtorch/torch/lib/libtorch_cuda.so"
         )
         cuda_part, volume = max(built, key=os.path.getmtime), add_claim("driver")
         run(f"cp -r {cuda_part.parents[3]}/driver {volume}/lib64 && cp {cuda_part} {volume}")
