@@ -185,7 +185,7 @@ fn long_spare_takes_over_from_a_killed_worker_without_a_handover() {
     let owner = run.processes("convoy-worker").into_iter().min().unwrap();
     eventually("a spare", || handovers() == 1);
     signal(owner, "KILL");
-    let outcome = run.wait();
+    let outcome = run.wait_long();
     assert_eq!(
         (outcome.code, handovers()),
         (Some(0), 2),
