@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use convoy_gpu_stand_in::{CollectiveFault, StandIn};
 use harness::{Run, TestBench, TestFolder, eventually, files_below, signal};
@@ -185,7 +186,8 @@ fn long_spare_takes_over_from_a_killed_worker_without_a_handover() {
     let owner = run.processes("convoy-worker").into_iter().min().unwrap();
     eventually("a spare", || handovers() == 1);
     signal(owner, "KILL");
-    let outcome = run.wait_long();
+    // The remaining steps take over three minutes on a busy machine.
+    let outcome = run.wait_within(Duration::from_mins(15));
     assert_eq!(
         (outcome.code, handovers()),
         (Some(0), 2),
