@@ -7,7 +7,8 @@ use convoy_common::spec::TaskName;
 use convoy_skip::report_skipped;
 use harness::TestBench;
 use harness::python::ScriptJob;
-use image::GrayImage;
+
+use crate::inputs::write_images;
 
 const COMPARISON_MESSAGE: &str = "its outputs differ from Convoy's by";
 
@@ -105,6 +106,35 @@ fn long_built_in_tasks_are_exported_in_every_format_and_quantised() {
     }
 }
 
+/// Python that loads `model.pt2` with its `mean` and `std`, and makes two images from 0 to 1.
+const LOAD_EXPORTED_MODEL: &str = "
+import json, torch
+
+files = {'convoy': ''}
+model = torch.export.load('model.pt2', extra_files=files).module()
+metadata = json.loads(files['convoy'])
+mean, std = (torch.tensor(metadata[key]).reshape(-1, 1, 1) for key in ('mean', 'std'))
+images = torch.linspace(0, 1, 128).reshape(2, 1, 8, 8)
+";
+
+/// Trains the job's module as an exported network. `data` is a folder or table of grey images.
+fn train_on_normalised_images(job: &ScriptJob, data: &str) {
+    let export = "model export train.py -o net.graph --size 8 --channels 1 --classes 4";
+    job.expect(export, 0, &[]);
+    let spec = format!(
+        "
+name = 'train'
+model = {{ file = 'net.graph' }}
+data = {{ format = 'images', train = '{data}', test = '{data}', mean = [0.25], std = [0.5] }}
+training = {{ epochs = 1, global_batch = 8 }}
+optimizer = {{ name = 'sgd', learning_rate = 0.01 }}
+checkpoints = {{ folder = 'checkpoints' }}
+"
+    );
+    job.write("train.toml", &spec);
+    job.train("--workers 1");
+}
+
 #[test]
 #[ignore = "exports a network twice"]
 fn long_export_says_how_to_normalise_a_second_image() {
@@ -118,7 +148,7 @@ class Net(nn.Module):
 
     def __init__(self):
         super().__init__()
-        self.classify = nn.Linear(64, 2, bias=False)
+        self.classify = nn.Linear(64, 4, bias=False)
 
     def forward(self, inputs):
         return self.classify((inputs['image'] - inputs['other']).flatten(1))
@@ -129,38 +159,61 @@ def model():
     let Some(job) = ScriptJob::new(module) else {
         return;
     };
-    for index in 0..16 {
-        let folder = job.path(&format!("pictures/{}", index % 2));
-        fs::create_dir_all(&folder).unwrap();
-        let image = GrayImage::from_fn(8, 8, |x, y| [(index * (x + y)) as u8].into());
-        image.save(folder.join(format!("{index}.png"))).unwrap();
-    }
-    let export = "model export train.py -o net.graph --size 8 --channels 1 --classes 2";
-    job.expect(export, 0, &[]);
-    let spec = "
-name = 'train'
-model = { file = 'net.graph' }
-data = { format = 'images', train = 'pictures', test = 'pictures', mean = [0.25], std = [0.5] }
-training = { epochs = 1, global_batch = 8 }
-optimizer = { name = 'sgd', learning_rate = 0.01 }
-checkpoints = { folder = 'checkpoints' }
-";
-    job.write("train.toml", spec);
-    job.train("--workers 1");
+    write_images(job.bench.folder.path());
+    train_on_normalised_images(&job, "photos");
 
     let note = "the exported model does not normalise its input \"other\"";
     job.expect("export train-1 -o model.pt2", 0, &[note]);
-    job.run_python(
-        "
-import json, torch
-
-files = {'convoy': ''}
-model = torch.export.load('model.pt2', extra_files=files).module()
-metadata = json.loads(files['convoy'])
-mean, std = (torch.tensor(metadata[key]).reshape(-1, 1, 1) for key in ('mean', 'std'))
-images = torch.linspace(0, 1, 128).reshape(2, 1, 8, 8)
+    job.run_python(&format!(
+        "{LOAD_EXPORTED_MODEL}
 assert model(images, (images - mean) / std)[-1].abs().max() < 1e-6
 assert model(images, images)[-1].abs().max() > 1e-3
-",
-    );
+"
+    ));
+}
+
+#[test]
+#[ignore = "exports a network twice"]
+fn long_export_says_how_to_convert_a_predicted_image() {
+    // The network returns its input, whatever it learns.
+    let module = "
+import torch
+from torch import nn
+
+class Net(nn.Module):
+    targets = {'restored': 'image'}
+
+    def __init__(self):
+        super().__init__()
+        self.offset = nn.Parameter(torch.zeros(1))
+
+    def forward(self, images):
+        return images + (self.offset - self.offset.detach())
+
+    def loss(self, outputs, targets):
+        return nn.functional.mse_loss(outputs, targets['restored'])
+
+    def predict(self, outputs):
+        return {'restored': outputs}
+
+def model():
+    return Net()
+";
+    let Some(job) = ScriptJob::new(module) else {
+        return;
+    };
+    write_images(job.bench.folder.path());
+    let rows = "photos/0/0.png,photos/1/1.png\n".repeat(8);
+    job.write("pairs.csv", &format!("image,restored\n{rows}"));
+    train_on_normalised_images(&job, "pairs.csv");
+
+    let note = "the exported model's output \"restored\" is a normalised image";
+    job.expect("export train-1 -o model.pt2", 0, &[note]);
+    job.run_python(&format!(
+        "{LOAD_EXPORTED_MODEL}
+restored = model(images)[-1]
+assert (restored * std + mean - images).abs().max() < 1e-6
+assert (restored - images).abs().max() > 1e-3
+"
+    ));
 }
