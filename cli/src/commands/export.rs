@@ -54,8 +54,12 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
         check_outputs(&model)?;
     } else {
         exported_file = folder.path().join(format!("model.{extension}"));
-        let plan = folder.path().join("plan.json");
-        result_file::write(&plan, &self::export_plan(arguments, &file, &exported_file)?)?;
+        let trained = file.trained_model()?;
+        let network = load_network(&trained, file.path())?;
+        let plan = export_plan(arguments, &file, &trained, &network, &exported_file)?;
+        let plan_file = folder.path().join("plan.json");
+        result_file::write(&plan_file, &plan)?;
+        note_normalised_images(&network.task());
         eprint_line(format_args!(
             "exporting with PyTorch{}",
             if arguments.int8 {
@@ -65,7 +69,7 @@ pub(crate) fn export_model(arguments: &ExportModelArguments) -> anyhow::Result<E
             }
         ));
         let mut command = exporter_command(arguments.python.as_deref(), folder.path())?;
-        let output = run_exporter(command.arg("--deploy").arg(plan))?;
+        let output = run_exporter(command.arg("--deploy").arg(plan_file))?;
         if !output.status.success() {
             // With an exit code, the exporter has printed its own error. Without one, a signal
             // killed it.
@@ -153,10 +157,11 @@ fn output_extension(arguments: &ExportModelArguments) -> Result<String, UsageErr
 fn export_plan(
     arguments: &ExportModelArguments,
     file: &WeightsFile,
+    trained: &TrainedModel,
+    network: &NetworkDescription,
     out: &Path,
 ) -> anyhow::Result<Value> {
-    let (model, trained) = (file.path(), file.trained_model()?);
-    let network = load_network(&trained, model)?;
+    let model = file.path();
     let task = network.task();
     let has_boxes = task
         .predictions
@@ -167,7 +172,6 @@ fn export_plan(
             .hint("omit --nms")
             .into());
     }
-    note_normalised_images(&task);
     let data = match (&arguments.data, arguments.int8) {
         (None, true) => Some(write_run_spec(
             arguments,
@@ -192,7 +196,7 @@ fn export_plan(
         "std": trained.images.std,
         "nms": arguments.nms,
         "max_detections": convoy_metrics::MAX_DETECTIONS,
-        "metadata": metadata(&trained, &network, file),
+        "metadata": metadata(trained, network, file),
         "data": splits,
         "worker": [worker.get_program().to_string_lossy(), "predict", "--model", model.to_string_lossy()],
         "environment": BTreeMap::from_iter(variables),
