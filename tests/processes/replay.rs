@@ -147,6 +147,47 @@ fn long_forks_and_fine_tuned_jobs_are_verified_and_fast_ones_are_only_close() {
 }
 
 #[test]
+#[ignore = "starts PyTorch four times"]
+fn long_replay_of_a_script_shows_what_each_layer_returned() {
+    // The norm's operator also returns the inverse deviation of its small input, which is large.
+    let code = "
+class Normalised(nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.norm = nn.LayerNorm(8, eps=1e-12)
+        self.head = nn.Linear(8, 4)
+
+    def forward(self, points, labels):
+        logits = self.head(self.norm(points * 0.01))
+        return 100 * nn.functional.cross_entropy(logits, labels)
+
+def model():
+    return Normalised()
+
+def loss(model, batch):
+    return model(batch[0], batch[1])
+
+def optimizer(model):
+    return torch.optim.SGD(model.parameters(), 1e-3)
+
+del evaluate";
+    for ranks in [false, true] {
+        let Some(job) = ScriptJob::tiny(code) else {
+            return;
+        };
+        job.train(&format!("--workers 1 --set python.ranks={ranks}"));
+        let report = job.bench.json("replay train-1 --step 1");
+        let [norm, head] = &report["layers"].as_array().unwrap()[..] else {
+            panic!("{report:#}");
+        };
+        let rms = |layer: &Value| layer["activation_rms"].as_f64().unwrap();
+        assert!((rms(norm) - 1.0).abs() < 1e-3, "{norm}");
+        assert!(rms(head) < 2.0, "{head}");
+        assert!(head["gradient_rms"].as_f64() > Some(0.0), "{head}");
+    }
+}
+
+#[test]
 #[ignore = "starts PyTorch five times"]
 fn long_script_is_replayed_from_its_pinned_code_and_a_wrong_state_is_found() {
     // The file stands for a machine that miscalculates. The checkpoints pass their own checksums.

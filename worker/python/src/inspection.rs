@@ -6,15 +6,15 @@ use convoy_common::spec::Precision;
 use convoy_data::Drawing;
 use convoy_engine::EngineError;
 use convoy_replay::inspection::{
-    InspectedSample, InspectionRequest, LargestValue, Magnitude, Operation, SampleDescription,
-    ShardFailure, ShardInspection, find_failing_rows, other_rows,
+    InspectedSample, InspectionRequest, LargestValue, LayerOutput, Magnitude, Operation,
+    SampleDescription, ShardFailure, ShardInspection, find_failing_rows, other_rows,
 };
 use convoy_replay::losses::{Scores, ShardOutputs};
 use convoy_replay::picture::Picture;
 
 use crate::batches::Batch;
 use crate::engine::ScriptEngine;
-use crate::interface::records::{Image, ObservedOperation, SampleResults};
+use crate::interface::records::{Image, ObservedLayer, ObservedOperation, SampleResults};
 
 impl Image {
     pub(crate) fn into_picture(self) -> Option<Picture> {
@@ -44,7 +44,6 @@ impl SampleResults {
 
 impl From<ObservedOperation> for Operation {
     fn from(observed: ObservedOperation) -> Self {
-        let magnitude = |(rms, largest)| Magnitude { rms, largest };
         Self {
             name: observed.name,
             layer: observed.layer,
@@ -56,6 +55,20 @@ impl From<ObservedOperation> for Operation {
             has_bad_backward: observed.has_bad_backward,
         }
     }
+}
+
+impl From<ObservedLayer> for LayerOutput {
+    fn from(observed: ObservedLayer) -> Self {
+        Self {
+            layer: observed.layer,
+            output: magnitude(observed.output),
+            gradient: observed.gradient.map(magnitude),
+        }
+    }
+}
+
+fn magnitude((rms, largest): (f64, f64)) -> Magnitude {
+    Magnitude { rms, largest }
 }
 
 impl ScriptEngine {
@@ -115,6 +128,7 @@ impl ScriptEngine {
         Ok(ShardInspection {
             failure: (!pass.is_finite).then(failure).transpose()?,
             operations: pass.operations.into_iter().map(Into::into).collect(),
+            layer_outputs: pass.layer_outputs.into_iter().map(Into::into).collect(),
             samples,
         })
     }

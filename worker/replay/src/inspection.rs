@@ -105,12 +105,23 @@ impl Operation {
     }
 }
 
+/// What one call of a layer returned.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LayerOutput {
+    pub layer: String,
+    pub output: Magnitude,
+    /// `None` if no gradient reaches the output.
+    pub gradient: Option<Magnitude>,
+}
+
 /// A data shard that was computed again.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ShardInspection {
     pub samples: Vec<InspectedSample>,
     /// In the order of the forward pass.
     pub operations: Vec<Operation>,
+    /// In the order in which the layers returned.
+    pub layer_outputs: Vec<LayerOutput>,
     /// Present if the shard produces a NaN or infinity.
     pub failure: Option<ShardFailure>,
 }
@@ -207,26 +218,18 @@ pub struct LayerSizes {
     pub gradient_largest: Option<Number>,
 }
 
-/// Summarizes the shards of a step by layer. A layer's output is taken from its last operation that
-/// has a gradient, or else from its last operation.
+/// Summarizes the shards of a step by layer, in order of appearance. A layer that is called several
+/// times gets one entry.
 pub fn layer_sizes(shards: &[ShardInspection]) -> Vec<LayerSizes> {
-    // For each layer, in order of appearance: the operations that give its output, one for each run
-    // of consecutive operations of that layer in each shard.
-    let mut layers: Vec<(&str, Vec<&Operation>)> = Vec::new();
-    for shard in shards {
-        let is_listed = |one: &&Operation| one.output.is_some() && one.layer != LOSS_LAYER;
-        let operations = Vec::from_iter(shard.operations.iter().filter(is_listed));
-        for run in operations.chunk_by(|one, next| one.layer == next.layer) {
-            let with_gradient = run.iter().rfind(|one| one.gradient.is_some());
-            let last = *with_gradient.unwrap_or(&run[run.len() - 1]);
-            match layers.iter_mut().find(|(layer, _)| *layer == last.layer) {
-                Some((_, outputs)) => outputs.push(last),
-                None => layers.push((&last.layer, vec![last])),
-            }
+    let mut layers: Vec<(&str, Vec<&LayerOutput>)> = Vec::new();
+    for call in shards.iter().flat_map(|shard| &shard.layer_outputs) {
+        match layers.iter_mut().find(|(layer, _)| *layer == call.layer) {
+            Some((_, outputs)) => outputs.push(call),
+            None => layers.push((&call.layer, vec![call])),
         }
     }
-    let sizes = |(layer, outputs): (&str, Vec<&Operation>)| {
-        let activation = combine(outputs.iter().filter_map(|one| one.output))?;
+    let sizes = |(layer, outputs): (&str, Vec<&LayerOutput>)| {
+        let activation = combine(outputs.iter().map(|one| one.output))?;
         let gradient = combine(outputs.iter().filter_map(|one| one.gradient));
         Some(LayerSizes {
             layer: layer.to_owned(),

@@ -8,8 +8,8 @@ use std::ops::Range;
 use convoy_common::spec::Precision;
 use convoy_data::Batch;
 use convoy_replay::inspection::{
-    InspectedSample, InspectionRequest, LOSS_LAYER, LargestValue, Magnitude, Operation,
-    SampleDescription, ShardFailure, ShardInspection, find_failing_rows, other_rows,
+    InspectedSample, InspectionRequest, LOSS_LAYER, LargestValue, LayerOutput, Magnitude,
+    Operation, SampleDescription, ShardFailure, ShardInspection, find_failing_rows, other_rows,
 };
 use convoy_replay::losses::{SampleLoss, Scores};
 use convoy_replay::picture::Picture;
@@ -63,6 +63,7 @@ impl Trainer {
         let samples = self.inspect_samples(request, batch, &inputs, &checked.forward);
         let mut inspection = ShardInspection {
             samples: samples.map_err(torch_error)?,
+            layer_outputs: layer_outputs(&operations),
             operations,
             failure: None,
         };
@@ -205,6 +206,24 @@ impl Trainer {
             .map(measure)
             .collect()
     }
+}
+
+/// A graph has no module boundaries, so a layer is a run of consecutive operations with its name.
+/// Its output is that of the last one with a gradient, or else of the last one.
+fn layer_outputs(operations: &[Operation]) -> Vec<LayerOutput> {
+    let is_listed = |one: &&Operation| one.output.is_some() && one.layer != LOSS_LAYER;
+    let listed = Vec::from_iter(operations.iter().filter(is_listed));
+    let runs = listed.chunk_by(|one, next| one.layer == next.layer);
+    let output_of = |run: &[&Operation]| {
+        let with_gradient = run.iter().rfind(|one| one.gradient.is_some());
+        let last = with_gradient.or(run.last())?;
+        Some(LayerOutput {
+            layer: last.layer.clone(),
+            output: last.output?,
+            gradient: last.gradient,
+        })
+    };
+    runs.filter_map(output_of).collect()
 }
 
 /// Describes the loss that the spec's `[training]` section selects as the operation at `index`.

@@ -15,7 +15,7 @@ from torch.utils._pytree import tree_map
 from convoy_worker.data.datasets import BatchSource
 from convoy_worker.data.loading import Batch
 from convoy_worker.data.samples import Image, find_images, named_tensors
-from convoy_worker.diagnostics.observer import Observer, Operation, size_of
+from convoy_worker.diagnostics.observer import LayerOutput, Observer, Operation, size_of
 from convoy_worker.process.errors import ConvoyError
 from convoy_worker.tensors.compilation import has_compiled
 from convoy_worker.training.replica import Replica
@@ -24,6 +24,7 @@ from convoy_worker.training.replica import Replica
 @dataclass
 class ObservedPass:
     operations: list[Operation]
+    layer_outputs: list[LayerOutput]
     # Each sample's loss, label and predicted class, as far as they are known.
     results: tuple[list[float], list[int], list[int]]
     is_finite: bool

@@ -1,6 +1,6 @@
 """Records each ATen call of a forward pass, with its module, its line of code and the size of its
 output, and then the gradients that pass through it. Convoy uses this to find where a NaN or an
-overflow first appears.
+overflow first appears. It also measures what each module returns, for `convoy replay`.
 
 ATen is PyTorch's library of low-level operators: `nn.Linear`, for example, calls `addmm`. The
 *size* of a tensor here is how large its values are, not its shape.
@@ -59,6 +59,16 @@ class Operation:
     has_bad_backward: bool = False
 
 
+@dataclass
+class LayerOutput:
+    """One call of a module. Rust converts it to `convoy_replay::inspection::LayerOutput`."""
+
+    layer: str
+    output: Size
+    # Set during the backward pass, if a gradient reaches the output.
+    gradient: Size | None = None
+
+
 def size_of(values: Any) -> Size | None:
     """The `Size` of the float tensor in `values` with the largest value; None if there is none."""
     sizes = []
@@ -82,6 +92,19 @@ def size_of(values: Any) -> Size | None:
     return max(sizes, key=lambda size: size[1], default=None)
 
 
+def is_activation(value: Any) -> bool:
+    """Whether `value` is a float tensor that can be measured. Scalars, such as a loss, don't count.
+    A tensor inside `torch.vmap` can't be read.
+    """
+    return (
+        isinstance(value, Tensor)
+        and value.is_floating_point()
+        and value.ndim > 0
+        and not value.is_nested
+        and not torch._C._functorch.is_functorch_wrapped_tensor(value)
+    )
+
+
 def is_finite(values: Any) -> bool:
     size = size_of(values)
     if size is None:
@@ -101,6 +124,7 @@ class Observer(TorchDispatchMode):
         self.names = {id(module): name or "model" for name, module in model.named_modules()}
         self.script = script
         self.operations: list[Operation] = []
+        self.layer_outputs: list[LayerOutput] = []
         # While this is set, calls are not recorded. `ranks.inspection` sets it, for example during
         # the backward pass and the optimizer's step.
         self.is_paused = False
@@ -128,9 +152,36 @@ class Observer(TorchDispatchMode):
         if id(module) in self.names:
             self.modules.append(self.names[id(module)])
 
-    def leave_module(self, module: nn.Module, *_: Any) -> None:
+    def leave_module(self, module: nn.Module, _arguments: Any, result: Any) -> None:
         if id(module) in self.names:
             self.latest_module = self.modules.pop()
+            if not self.is_paused:
+                self.record_layer_output(self.latest_module, result)
+
+    def record_layer_output(self, layer: str, result: Any) -> None:
+        """Measures the first activation in a module's `result`, and later its gradient."""
+        tensor = next(filter(is_activation, tree_leaves(result)), None)
+        output = self.measure(tensor)
+        if tensor is None or output is None:
+            return
+        layer_output = LayerOutput(layer, output)
+        self.layer_outputs.append(layer_output)
+
+        def record_gradient(gradient: Tensor) -> None:
+            layer_output.gradient = self.measure(gradient)
+
+        # On a leaf, such as a parameter, the hook would outlive this pass.
+        if tensor.grad_fn is not None:
+            tensor.register_hook(record_gradient)
+
+    def measure(self, tensor: Tensor | None) -> Size | None:
+        """`size_of`, without recording the calls that it makes."""
+        was_paused = self.is_paused
+        self.is_paused = True
+        try:
+            return size_of(tensor)
+        finally:
+            self.is_paused = was_paused
 
     def current_layer(self) -> tuple[str, bool]:
         """Returns the layer to attribute a call to, and whether the call comes after that layer.

@@ -223,6 +223,7 @@ class LossInspection(Inspection):
             gradients = [parameter.grad for parameter in replica.gradients.parameters]
             return ObservedPass(
                 operations=observer.operations if observer else [],
+                layer_outputs=observer.layer_outputs if observer else [],
                 results=(
                     replica.latest_results.to_lists() if replica.latest_results else ([], [], [])
                 ),

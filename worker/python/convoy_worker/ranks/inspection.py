@@ -58,6 +58,7 @@ class RankInspection(Inspection):
             passes.note_loss(result.loss)
         return ObservedPass(
             operations=observer.operations if observer else [],
+            layer_outputs=observer.layer_outputs if observer else [],
             results=result.samples.to_lists() if result and result.samples else ([], [], []),
             is_finite=result is None or is_step_finite(result, local),
             bad_loss=passes.bad_loss if passes else None,

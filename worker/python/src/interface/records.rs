@@ -64,6 +64,7 @@ records! {
 
     struct ObservedPass as "diagnostics.inspection.ObservedPass" {
         operations: Vec<ObservedOperation>,
+        layer_outputs: Vec<ObservedLayer>,
         results: SampleResults,
         is_finite: bool,
         bad_loss: Option<usize>,
@@ -80,5 +81,11 @@ records! {
         output: Option<(f64, f64)>,
         gradient: Option<(f64, f64)>,
         has_bad_backward: bool,
+    }
+
+    struct ObservedLayer as "diagnostics.observer.LayerOutput" {
+        layer: String,
+        output: (f64, f64),
+        gradient: Option<(f64, f64)>,
     }
 }
