@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use harness::python::ScriptJob;
 use harness::{TestBench, signal};
 
 use crate::cluster::Cluster;
@@ -135,4 +136,24 @@ fn cluster_trains_a_sweep_and_a_fork_of_its_best_trial() {
     );
     let weights = ["fork-4", best].map(|job| bench.weights(&format!("{job} {cluster_flag}")));
     assert_eq!(weights[0], weights[1]);
+}
+
+#[test]
+#[ignore = "starts PyTorch twice"]
+fn long_hints_lead_to_a_new_job_if_the_failed_one_has_no_checkpoint() {
+    let code = "
+plain_loss = loss
+def loss(model, batch, progress, broken_step=2):
+    assert progress.step != broken_step
+    return plain_loss(model, batch, progress)";
+    let Some(job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    job.expect("run train.toml --workers 1", 1, &["AssertionError"]);
+    let change = "--workers 1 --set python.parameters.broken_step=99";
+    let resume = format!("run train.toml {change} --resume=train-1");
+    job.expect(&resume, 1, &["a different spec", "start a new job"]);
+    let fork = format!("fork train-1 {change}");
+    job.expect(&fork, 1, &["has no checkpoint", "start a new job"]);
+    job.train(change);
 }

@@ -18,7 +18,7 @@ use anyhow::{Context, ensure};
 use clap::Parser;
 use convoy_checkpoint::write_weights;
 use convoy_cli::audit::{audit_ledger, verdict};
-use convoy_cli::failure::{UsageError, emit};
+use convoy_cli::failure::{UsageError, diagnose, emit};
 use convoy_cli::growth::fork_flags;
 use convoy_cli::inputs::InputUploader;
 use convoy_cli::settings::{parse_spec, spec_text};
@@ -235,7 +235,7 @@ async fn prepare_fork(
     changes::check(spec, &fork)?;
     batches::check_sampler(spec, &fork)?;
     check_workers(arguments, spec, &fork)?;
-    let checkpoint = from_job::read(parent, arguments.choice, |_| Ok(())).await?;
+    let checkpoint = read_checkpoint(parent, arguments).await?;
     author::check(arguments, parent, spec, &checkpoint).await?;
     let (ledger, audit) = audit_ledger(parent.jobs.ledger(&parent.id).await?)?;
     ensure!(
@@ -265,6 +265,21 @@ async fn prepare_fork(
         ..point
     });
     Ok(checkpoint)
+}
+
+async fn read_checkpoint(
+    parent: &LocatedJob,
+    arguments: &ForkArguments,
+) -> anyhow::Result<Checkpoint> {
+    let result = from_job::read(parent, arguments.choice, |_| Ok(())).await;
+    match result {
+        Err(error) if parent.view.checkpoints.is_empty() => {
+            let hint = "to train with your changes from the start, put them in the spec and start \
+                        a new job";
+            Err(diagnose(&error).hint(hint).into())
+        }
+        result => result,
+    }
 }
 
 /// Checks and announces where the fork begins, and returns that without its `earlier_code`. If

@@ -257,6 +257,7 @@ pub(super) fn spec_mismatch(job: &JobId) -> Diagnostic {
         .hint(format!(
             "or apply the changes with `convoy fork {job} --set KEY=VALUE`"
         ))
+        .hint("or start a new job, without --resume and --resume-or-start")
 }
 
 pub fn working_directory() -> Result<PathBuf, Diagnostic> {
