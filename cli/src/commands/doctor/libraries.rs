@@ -144,7 +144,9 @@ impl DriverInfo {
 fn query_worker(arguments: &[&str], timeout: Duration) -> Result<Value, String> {
     let worker = WorkerProgram::find().map_err(|error| error_text(&error))?;
     if worker.lacks_libtorch() {
-        return Err(format!("libtorch {VERSION} was not found"));
+        return Err(format!(
+            "libtorch {VERSION} was not found; only built-in and exported networks need it"
+        ));
     }
     let run = || -> anyhow::Result<Value> {
         let (mut stdout, mut stderr) = (tempfile()?, tempfile()?);
