@@ -1,11 +1,13 @@
 """The sizes that `convoy replay` shows for each layer are those of what the layer returns."""
 
+from collections import OrderedDict
 from pathlib import Path
 
 import pytest
 import torch
 from convoy_worker.diagnostics.observer import Observer
 from torch import nn
+from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils.checkpoint import checkpoint
 
 
@@ -67,7 +69,6 @@ def test_layer_sizes_are_those_of_the_outputs_and_their_gradients():
         "block.activation": features,
         "block": features,
         "head": logits,
-        "model": logits,
     }
     assert [found.layer for found in observer.layer_outputs] == list(expected)
     for found in observer.layer_outputs:
@@ -101,3 +102,56 @@ def test_layer_under_vmap_is_not_listed():
     model, points = nn.Linear(3, 2), torch.ones(4, 3)
     observer = observe(model, lambda: torch.vmap(model)(points).sum())
     assert observer.layer_outputs == []
+
+
+def test_child_named_model_is_not_merged_with_the_whole_model():
+    model = nn.Sequential(OrderedDict(model=nn.Tanh(), head=nn.Linear(3, 2)))
+    observer = observe(model, lambda: model(torch.ones(4, 3)).sum())
+    assert [found.layer for found in observer.layer_outputs] == ["model", "head"]
+
+
+def test_view_that_is_later_changed_in_place_keeps_its_whole_gradient():
+    # A linear layer returns a view for inputs with three dimensions.
+    model, tokens = nn.Linear(3, 2), torch.ones(4, 5, 3)
+
+    def compute_loss():
+        output = model(tokens)
+        return output.sum() + output.mul_(3).sum()
+
+    observer = observe(model, compute_loss)
+    assert [found.gradient for found in observer.layer_outputs] == [(4.0, 4.0)]
+
+
+def test_gradient_of_a_view_leaves_out_other_uses_of_its_base():
+    model, points = nn.Flatten(), torch.ones(4, 5, 3, requires_grad=True) * 2
+    observer = observe(model, lambda: model(points).sum() + 3 * points.sum())
+    assert [found.gradient for found in observer.layer_outputs] == [(1.0, 1.0)]
+
+
+def test_batched_gradients_are_not_measured():
+    model, points = nn.Linear(3, 2), torch.ones(3, requires_grad=True)
+
+    def compute_loss():
+        jacobian = torch.autograd.functional.jacobian(
+            model, points, create_graph=True, vectorize=True
+        )
+        return jacobian.sum()
+
+    observer = observe(model, compute_loss)
+    assert [found.gradient for found in observer.layer_outputs] == [None]
+
+
+def test_dispatch_mode_of_the_script_sees_no_measurement():
+    # Selective checkpointing is such a mode, and needs the same calls when it recomputes.
+    class Recorder(TorchDispatchMode):
+        def __torch_dispatch__(self, function, types, arguments=(), options=None):
+            names.add(function.overloadpacket.__name__)
+            return function(*arguments, **(options or {}))
+
+    def compute_loss():
+        with Recorder():
+            return model(points).sum()
+
+    model, points, names = nn.Tanh(), torch.ones(2, 3, requires_grad=True), set()
+    observe(model, compute_loss)
+    assert names - {"detach"} == {"tanh", "sum"}

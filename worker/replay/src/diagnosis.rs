@@ -55,7 +55,7 @@ pub struct Diagnosis {
     pub cause: Cause,
     /// Samples that fail on their own. Unless the cause is `BadSample`, at most one is listed.
     pub samples: Vec<SampleDescription>,
-    /// The first layer whose output or gradient is not finite.
+    /// The layer in or after which the first NaN or infinity arises.
     pub layer: Option<String>,
     /// The line of the user's code.
     pub source: Option<String>,

@@ -19,7 +19,7 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
-from torch.utils._python_dispatch import TorchDispatchMode
+from torch.utils._python_dispatch import TorchDispatchMode, _disable_current_modes
 from torch.utils._pytree import tree_leaves
 
 from convoy_worker.process.job_code import is_job_code
@@ -102,7 +102,40 @@ def is_activation(value: Any) -> bool:
         and value.ndim > 0
         and not value.is_nested
         and not torch._C._functorch.is_functorch_wrapped_tensor(value)
+        and not torch._C._functorch.is_legacy_batchedtensor(value)
     )
+
+
+def activation_size(value: Any) -> Size | None:
+    """Measures an activation or its gradient, unseen by `Observer` and the script's own modes."""
+    if not is_activation(value):
+        return None
+    with _disable_current_modes():
+        return size_of(value)
+
+
+def watch_gradient(tensor: Tensor, layer_output: LayerOutput) -> None:
+    """Sets `layer_output.gradient` when a gradient reaches `tensor`, as it is now."""
+    # On a leaf, such as a parameter, a hook would outlive this pass.
+    if tensor.grad_fn is None:
+        return
+    # The alias shares the version counter. A hook that held `tensor` itself would never be freed.
+    with _disable_current_modes():
+        alias = tensor.detach()
+    version = tensor._version
+
+    def record(gradient: Tensor) -> None:
+        layer_output.gradient = activation_size(gradient)
+
+    def record_if_changed(gradient: Tensor) -> None:
+        if alias._version != version:
+            record(gradient)
+
+    tensor.register_hook(record)
+    # If a view is changed in place later, its gradient goes straight to its base.
+    base = tensor._base
+    if base is not None and base.grad_fn is not None and base.numel() == tensor.numel():
+        base.register_hook(record_if_changed)
 
 
 def is_finite(values: Any) -> bool:
@@ -122,6 +155,9 @@ class Observer(TorchDispatchMode):
         """`model` need only have the method `named_modules`."""
         super().__init__()
         self.names = {id(module): name or "model" for name, module in model.named_modules()}
+        # The id of a model that has submodules. It is not listed as a layer, also because one of
+        # them may be named "model" too.
+        self.whole_model = id(model) if len(self.names) > 1 else None
         self.script = script
         self.operations: list[Operation] = []
         self.layer_outputs: list[LayerOutput] = []
@@ -155,33 +191,17 @@ class Observer(TorchDispatchMode):
     def leave_module(self, module: nn.Module, _arguments: Any, result: Any) -> None:
         if id(module) in self.names:
             self.latest_module = self.modules.pop()
-            if not self.is_paused:
+            if not self.is_paused and id(module) != self.whole_model:
                 self.record_layer_output(self.latest_module, result)
 
     def record_layer_output(self, layer: str, result: Any) -> None:
         """Measures the first activation in a module's `result`, and later its gradient."""
         tensor = next(filter(is_activation, tree_leaves(result)), None)
-        output = self.measure(tensor)
-        if tensor is None or output is None:
-            return
-        layer_output = LayerOutput(layer, output)
-        self.layer_outputs.append(layer_output)
-
-        def record_gradient(gradient: Tensor) -> None:
-            layer_output.gradient = self.measure(gradient)
-
-        # On a leaf, such as a parameter, the hook would outlive this pass.
-        if tensor.grad_fn is not None:
-            tensor.register_hook(record_gradient)
-
-    def measure(self, tensor: Tensor | None) -> Size | None:
-        """`size_of`, without recording the calls that it makes."""
-        was_paused = self.is_paused
-        self.is_paused = True
-        try:
-            return size_of(tensor)
-        finally:
-            self.is_paused = was_paused
+        output = activation_size(tensor)
+        if tensor is not None and output is not None:
+            layer_output = LayerOutput(layer, output)
+            self.layer_outputs.append(layer_output)
+            watch_gradient(tensor, layer_output)
 
     def current_layer(self) -> tuple[str, bool]:
         """Returns the layer to attribute a call to, and whether the call comes after that layer.

@@ -18,7 +18,8 @@ struct LogScale {
     high: f64,
 }
 
-/// Renders the table. `failing_layer` is the first layer whose output or gradient is not finite.
+/// Renders the table. `failing_layer` is the layer in or after which the first NaN or infinity
+/// arises, so its own output may be finite.
 pub(super) fn render(layers: &[LayerSizes], failing_layer: Option<&str>) -> String {
     if layers.is_empty() {
         return String::new();
@@ -40,7 +41,7 @@ pub(super) fn render(layers: &[LayerSizes], failing_layer: Option<&str>) -> Stri
         let keys = sorting::keys_attribute(keys);
         rows += &format!("\n<tr {keys}><th scope=\"row\">{}", escape(&layer.layer));
         if failing_layer == Some(layer.layer.as_str()) {
-            rows += &alert("fails first");
+            rows += &alert("fails in or just after this layer");
         }
         for (size, scale) in sizes(layer).into_iter().zip(scales) {
             rows += &size_cell(size, scale);

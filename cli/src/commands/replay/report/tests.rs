@@ -88,6 +88,6 @@ fn layers_that_are_not_finite_are_marked_and_their_names_stay_text() {
     let layers = [layer("conv", 1.0, Some(f64::NAN)), layer("<i>", 1.0, None)];
     let html = layer_table::render(&layers, Some("conv"));
     assert_eq!(html.matches("is-bad\">not finite").count(), 2);
-    assert!(html.contains("conv<span class=\"mark is-bad\">fails first"));
+    assert!(html.contains("conv<span class=\"mark is-bad\">fails in or just after this layer"));
     assert!(html.contains("&lt;i&gt;") && !html.contains("<i>"));
 }
