@@ -164,10 +164,10 @@ class Normalised(nn.Module):
 def model():
     return Normalised()
 
-def loss(model, batch):
+def loss(model, batch, progress):
     return model(batch[0], batch[1])
 
-def optimizer(model):
+def optimizer(model, steps):
     return torch.optim.SGD(model.parameters(), 1e-3)
 
 del evaluate";
