@@ -2,6 +2,7 @@
 
 from collections import OrderedDict
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import torch
@@ -104,9 +105,12 @@ def test_layer_under_vmap_is_not_listed():
     assert observer.layer_outputs == []
 
 
-def test_child_named_model_is_not_merged_with_the_whole_model():
+@pytest.mark.parametrize("has_ranks", [False, True])
+def test_child_named_model_is_not_merged_with_the_whole_model(has_ranks):
     model = nn.Sequential(OrderedDict(model=nn.Tanh(), head=nn.Linear(3, 2)))
-    observer = observe(model, lambda: model(torch.ones(4, 3)).sum())
+    # With ranks, the observer gets the state, which only lists the model's modules.
+    observed = SimpleNamespace(named_modules=model.named_modules) if has_ranks else model
+    observer = observe(observed, lambda: model(torch.ones(4, 3)).sum())
     assert [found.layer for found in observer.layer_outputs] == ["model", "head"]
 
 

@@ -155,9 +155,9 @@ class Observer(TorchDispatchMode):
         """`model` need only have the method `named_modules`."""
         super().__init__()
         self.names = {id(module): name or "model" for name, module in model.named_modules()}
-        # The id of a model that has submodules. It is not listed as a layer, also because one of
-        # them may be named "model" too.
-        self.whole_model = id(model) if len(self.names) > 1 else None
+        # A model with submodules is not listed as a layer, since one of them may be named "model".
+        root = dict(model.named_modules()).get("")
+        self.whole_model = root if len(self.names) > 1 else None
         self.script = script
         self.operations: list[Operation] = []
         self.layer_outputs: list[LayerOutput] = []
@@ -191,7 +191,7 @@ class Observer(TorchDispatchMode):
     def leave_module(self, module: nn.Module, _arguments: Any, result: Any) -> None:
         if id(module) in self.names:
             self.latest_module = self.modules.pop()
-            if not self.is_paused and id(module) != self.whole_model:
+            if not self.is_paused and module is not self.whole_model:
                 self.record_layer_output(self.latest_module, result)
 
     def record_layer_output(self, layer: str, result: Any) -> None:
