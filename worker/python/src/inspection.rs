@@ -51,7 +51,8 @@ impl From<ObservedOperation> for Operation {
             source: observed.source,
             reads: observed.reads,
             output: observed.output.map(magnitude),
-            gradient: observed.gradient.map(magnitude),
+            // A script's gradients are measured at its layers, in `LayerOutput`.
+            gradient: None,
             has_bad_backward: observed.has_bad_backward,
         }
     }

@@ -93,7 +93,7 @@ pub struct Operation {
     pub reads: Vec<usize>,
     /// `None` unless it returns floats.
     pub output: Option<Magnitude>,
-    /// The gradient of `output`, if it has one.
+    /// The gradient of `output`, if it has one. Scripts leave it out.
     pub gradient: Option<Magnitude>,
     /// Whether its backward pass returned a gradient that is not finite.
     pub has_bad_backward: bool,

@@ -1,5 +1,5 @@
 """Records each ATen call of a forward pass, with its module, its line of code and the size of its
-output, and then the gradients that pass through it. Convoy uses this to find where a NaN or an
+output, and then whether its gradients are finite. Convoy uses this to find where a NaN or an
 overflow first appears. It also measures what each module returns, for `convoy replay`.
 
 ATen is PyTorch's library of low-level operators: `nn.Linear`, for example, calls `addmm`. The
@@ -53,9 +53,7 @@ class Operation:
     reads: list[int]
     # None unless the call writes floats.
     output: Size | None
-    # `note_backward` sets the last two fields during the backward pass: the size of the output's
-    # gradient, and whether the call's backward function returned a non-finite gradient.
-    gradient: Size | None = None
+    # Whether the call's backward function returned a non-finite gradient; see `note_backward`.
     has_bad_backward: bool = False
 
 
@@ -107,7 +105,7 @@ def is_activation(value: Any) -> bool:
 
 
 def activation_size(value: Any) -> Size | None:
-    """Measures an activation or its gradient, unseen by `Observer` and the script's own modes."""
+    """Measures an activation or its gradient, with all dispatch modes disabled."""
     if not is_activation(value):
         return None
     with _disable_current_modes():
@@ -154,9 +152,10 @@ class Observer(TorchDispatchMode):
     def __init__(self, model: Any, script: Path) -> None:
         """`model` need only have the method `named_modules`."""
         super().__init__()
-        self.names = {id(module): name or "model" for name, module in model.named_modules()}
+        modules = list(model.named_modules())
+        self.names = {id(module): name or "model" for name, module in modules}
         # A model with submodules is not listed as a layer, since one of them may be named "model".
-        root = dict(model.named_modules()).get("")
+        root = dict(modules).get("")
         self.whole_model = root if len(self.names) > 1 else None
         self.script = script
         self.operations: list[Operation] = []
@@ -265,7 +264,7 @@ class Observer(TorchDispatchMode):
         return next(map(self.writers.get, storages(tensor)), None)
 
     def watch_backward(self, loss: Tensor) -> None:
-        """Adds hooks that record each operation's gradient when `loss.backward()` runs."""
+        """Adds hooks that check each operation's gradients when `loss.backward()` runs."""
         pending, seen = [loss.grad_fn], set()
         while pending:
             node = pending.pop()
@@ -287,12 +286,11 @@ def note_backward(
     operation: Operation,
     is_needed: list[bool],
     returned: tuple[Tensor | None, ...],
-    received: tuple[Tensor | None, ...],
+    _received: tuple[Tensor | None, ...],
 ) -> None:
-    """The hook of an autograd node, which `received` the gradients of the operation's outputs and
-    `returned` those of its inputs. `is_needed` says which inputs require a gradient.
+    """The hook of an autograd node, which `returned` the gradients of the operation's inputs.
+    `is_needed` says which inputs require a gradient.
     """
-    operation.gradient = size_of(received)
     operation.has_bad_backward |= not is_finite(
         [gradient for gradient, needed in zip(returned, is_needed, strict=False) if needed]
     )

@@ -71,7 +71,7 @@ records! {
         bad_buffer: Option<String>,
     }
 
-    // `output` and `gradient` are the root mean square and the largest absolute value.
+    // Here and below, a pair is the root mean square and the largest absolute value.
     struct ObservedOperation as "diagnostics.observer.Operation" {
         name: String,
         layer: String,
@@ -79,7 +79,6 @@ records! {
         source: Option<String>,
         reads: Vec<usize>,
         output: Option<(f64, f64)>,
-        gradient: Option<(f64, f64)>,
         has_bad_backward: bool,
     }
 
