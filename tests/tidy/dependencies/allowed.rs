@@ -141,6 +141,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-stores",
         ],
     ),
+    ("convoy-kernels", &[]),
     ("convoy-torch", &["convoy-network"]),
     ("convoy-replay", &["convoy-common"]),
     ("convoy-step", &["convoy-checkpoint", "convoy-common"]),
