@@ -1,23 +1,24 @@
-//! Upgrades a cluster with TLS and users from the last release, host by host, while a job trains.
+//! Upgrades a cluster of the last release, with TLS, users and running jobs, as the manual says.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
+use std::{env, fs};
 
 use harness::{Team, eventually};
 use serde_json::Value;
 
 use crate::programs::{CURRENT, RELEASED, has_cluster_version_of, libtorch_variable};
-use crate::release::read_json;
+use crate::release::{read_json, repository};
 
 const COORDINATORS: [u8; 3] = [1, 2, 3];
 const NODES: [u8; 2] = [4, 5];
 const ADMIN: u8 = 1;
 const LAPTOP: u8 = 6;
 
-/// A new node meets old coordinators, and an old node meets new ones. These raise the cluster
-/// version only if today's is higher than the release's.
-const UPGRADE_ORDER: [u8; 5] = [4, 1, 2, 3, 5];
+/// Each node has room for a worker of the training job, and for a command.
+const SLOTS: u8 = 2;
+/// The nodes come first, so they have to wait for the coordinators.
+const START_ORDER: [u8; 5] = [4, 5, 1, 2, 3];
 
 /// The job must outlast the upgrade on any machine, so it never finishes. Its learning rate is
 /// constant, so its weights after N epochs are those of a job with N epochs.
@@ -43,7 +44,7 @@ fn wait_for_progress(team: &Team) -> u64 {
     let mut first = None;
     let mut step = 0;
     eventually("the job trains on all nodes", || {
-        let job = &team.json(LAPTOP, "convoy ps --all")["jobs"][0];
+        let job = &team.json(ADMIN, "convoy ps --all")["jobs"][0];
         assert_ne!(job["state"], "failed", "{job:#}");
         step = job["step"].as_u64().unwrap_or(0);
         job["workers_training"] == NODES.len()
@@ -71,7 +72,7 @@ fn start_released_cluster(team: &mut Team) -> BTreeMap<u8, String> {
     for host in ADMIN + 1..LAPTOP {
         let join = if NODES.contains(&host) {
             let join = team.wait_for_line(ADMIN, ".node.");
-            format!("{join} --name node-{host} --slots 1")
+            format!("{join} --name node-{host} --slots {SLOTS}")
         } else {
             team.wait_for_line(ADMIN, ".coordinator.")
         };
@@ -87,7 +88,7 @@ fn assert_same_weights_as_undisturbed(team: &Team) {
     let upgraded_step = wait_for_progress(team);
     let mut checkpoint = None;
     eventually("a checkpoint at the end of a later epoch", || {
-        let job = team.json(LAPTOP, "convoy describe tiny-1");
+        let job = team.json(ADMIN, "convoy describe tiny-1");
         let mut checkpoints = job["checkpoints"].as_array().into_iter().flatten();
         checkpoint = checkpoints.find_map(|checkpoint| {
             let step = checkpoint["step"].as_u64()?;
@@ -96,7 +97,7 @@ fn assert_same_weights_as_undisturbed(team: &Team) {
         });
         checkpoint.is_some()
     });
-    team.run(LAPTOP, "convoy cancel tiny-1");
+    team.run(ADMIN, "convoy cancel tiny-1");
     let (step, weights) = checkpoint.unwrap();
     let epochs = format!("--set training.epochs={}", step / STEPS_PER_EPOCH);
     team.run(
@@ -115,9 +116,85 @@ fn assert_same_weights_as_undisturbed(team: &Team) {
     println!("same weights after {step} steps: {weights}");
 }
 
+/// The command line of the manual's script, which calls the `convoy` in `programs`.
+fn upgrade_script(programs: &Path, action: &str) -> String {
+    let path = format!("{}:{}", programs.display(), env::var("PATH").unwrap());
+    let script = repository().join("deploy/upgrade.py");
+    format!(
+        "/usr/bin/env PATH={path} python3 {} {action}",
+        script.display()
+    )
+}
+
+fn state(team: &Team, job: &str) -> Value {
+    team.json(ADMIN, &format!("convoy describe {job}"))["state"].clone()
+}
+
+/// Submits the training job `tiny-1`, the job `tiny-2` that its owner pauses, and the command
+/// `waits-3`, which can't be paused and ends once `gate` exists.
+fn submit_jobs(team: &Team, gate: &Path) {
+    let home = team.network().host(LAPTOP).outer_folder();
+    harness::write_dataset(&home.join("data"), harness::IMAGES);
+    fs::write(home.join("tiny.toml"), harness::spec(EPOCHS)).unwrap();
+    team.run(
+        LAPTOP,
+        &format!("convoy submit tiny.toml --workers 2 {SETTINGS}"),
+    );
+    wait_for_progress(team);
+    team.run(LAPTOP, "convoy submit tiny.toml --workers 1");
+    team.run(LAPTOP, "convoy pause tiny-2");
+    eventually("the second job is paused", || {
+        state(team, "tiny-2") == "paused"
+    });
+
+    let folder = gate.parent().unwrap();
+    let script = format!("until [ -e {} ]; do sleep 0.1; done", gate.display());
+    fs::write(folder.join("waits.sh"), script).unwrap();
+    let convoy = format!(
+        "/usr/bin/env -C {} {}/convoy",
+        folder.display(),
+        RELEASED.display()
+    );
+    team.run(
+        ADMIN,
+        &format!("{convoy} exec --detach --name waits -- sh waits.sh"),
+    );
+    eventually("the command runs", || state(team, "waits-3") == "running");
+}
+
+/// Returns the step after which the training job was paused.
+fn pause_jobs(team: &Team, gate: &Path) -> u64 {
+    let line = upgrade_script(&RELEASED, "pause");
+    let mut script = team.command(ADMIN, &line).spawn().unwrap();
+    eventually("the training job is paused", || {
+        state(team, "tiny-1") == "paused"
+    });
+    assert_eq!(state(team, "waits-3"), "running");
+    assert_eq!(script.try_wait().unwrap(), None);
+
+    fs::write(gate, "").unwrap();
+    assert!(script.wait().unwrap().success());
+    assert_eq!(state(team, "waits-3"), "finished");
+    team.json(ADMIN, "convoy describe tiny-1")["step"]
+        .as_u64()
+        .unwrap()
+}
+
+fn upgrade_hosts(team: &mut Team, commands: &BTreeMap<u8, String>) {
+    for host in START_ORDER {
+        team.stop(host);
+    }
+    for host in START_ORDER {
+        team.install(host, &CURRENT);
+        team.start(host, &commands[&host]);
+    }
+    wait_for_members(team, NODES.len());
+    wait_for_cluster_version(team, &CURRENT);
+}
+
 #[test]
 #[ignore = "builds the last release"]
-fn long_rolling_upgrade_keeps_the_weights_the_audit_and_the_tokens() {
+fn long_upgrade_keeps_the_steps_the_weights_and_the_tokens() {
     let Some(mut team) = Team::new(LAPTOP) else {
         return;
     };
@@ -127,35 +204,19 @@ fn long_rolling_upgrade_keeps_the_weights_the_audit_and_the_tokens() {
     let revoked_login = team.run(ADMIN, "convoy user add bob");
     team.run(ADMIN, "convoy user revoke bob");
     team.run(LAPTOP, &login);
-    let home = team.network().host(LAPTOP).outer_folder();
-    harness::write_dataset(&home.join("data"), harness::IMAGES);
-    fs::write(home.join("tiny.toml"), harness::spec(EPOCHS)).unwrap();
-    team.run(
-        LAPTOP,
-        &format!("convoy submit tiny.toml --workers 2 {SETTINGS}"),
-    );
-    wait_for_progress(&team);
+    let gate_folder = tempfile::tempdir().unwrap();
+    let gate = gate_folder.path().join("open");
+    submit_jobs(&team, &gate);
 
-    let mut old_coordinators = COORDINATORS.to_vec();
-    for host in UPGRADE_ORDER {
-        team.install(host, &CURRENT);
-        team.start(host, &commands[&host]);
-        wait_for_members(&team, NODES.len());
-        println!(
-            "host {host} is upgraded at step {}",
-            wait_for_progress(&team)
-        );
-        old_coordinators.retain(|old| *old != host);
-        let oldest = if old_coordinators.is_empty() {
-            &CURRENT
-        } else {
-            &RELEASED
-        };
-        wait_for_cluster_version(&team, oldest);
-        eventually("the ring is encrypted", || {
-            team.json(ADMIN, "convoy describe tiny-1")["ring"]["encrypted"] == true
-        });
-    }
+    let paused_step = pause_jobs(&team, &gate);
+    upgrade_hosts(&mut team, &commands);
+    let resumed = team.run(ADMIN, &upgrade_script(&CURRENT, "resume"));
+    let resumed = resumed.replace(',', "");
+    assert!(
+        resumed.contains(&format!("tiny-1 from step {paused_step}")),
+        "{resumed}"
+    );
+    assert_eq!(state(&team, "tiny-2"), "paused");
     assert_same_weights_as_undisturbed(&team);
 
     // The laptop comes last, and first uses the login that the released client stored.

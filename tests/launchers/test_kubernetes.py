@@ -234,6 +234,8 @@ class Kubernetes(unittest.TestCase):
         client.trains_on(job, 3)
         run(documented("helm upgrade convoy") + " --set agents.replicas=2", cwd=ROOT)
         client.trains_on(job, 2)
+        rolling = attempt(documented("helm upgrade convoy") + " --set image.tag=next", cwd=ROOT)
+        self.assertIn("cannot change the image", rolling.stderr)
 
         # The one that created the cluster loses its volume.
         self.replace_volumes("convoy-coordinator-0")

@@ -8,11 +8,30 @@ app.kubernetes.io/name: convoy
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{- define "convoy.image" -}}
+{{- define "convoy.imageName" -}}
 {{- $variant := ternary "cuda" "cpu" (gt (int .Values.agents.gpus) 0) -}}
 {{- $tag := .Values.image.tag | default (printf "%s-%s" .Chart.AppVersion $variant) -}}
-image: {{ printf "%s:%s" .Values.image.repository $tag | quote }}
+{{ printf "%s:%s" .Values.image.repository $tag }}
+{{- end }}
+
+{{- define "convoy.image" -}}
+image: {{ include "convoy.imageName" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end }}
+
+{{/*
+Takes a list: the root context, and the name of a StatefulSet. Releases refuse each other, so a
+rolling update of the image would never end, and jobs would lose their unsaved steps.
+*/}}
+{{- define "convoy.refuseRollingUpgrade" -}}
+{{- $root := index . 0 }}{{ $set := index . 1 -}}
+{{- $new := include "convoy.imageName" $root -}}
+{{- with lookup "apps/v1" "StatefulSet" $root.Release.Namespace $set -}}
+{{- $old := (first .spec.template.spec.containers).image -}}
+{{- if ne $old $new -}}
+{{- fail (printf "cannot change the image from %s to %s while the StatefulSet %s exists. Pause the jobs with `python3 deploy/upgrade.py pause`, delete both StatefulSets, whose volumes are kept, and upgrade again; see docs/how-to/upgrade.md" $old $new $set) -}}
+{{- end -}}
+{{- end -}}
 {{- end }}
 
 {{/* The part of a coordinator's address that follows its pod name. */}}

@@ -1,4 +1,5 @@
 {{- $name := include "convoy.name" . -}}
+{{- include "convoy.refuseRollingUpgrade" (list . (printf "%s-agent" $name)) -}}
 {{- $own := .Values.agents -}}
 {{- $labels := printf "%s\napp.kubernetes.io/component: agent" (include "convoy.labels" .) -}}
 {{- $devices := dict -}}
@@ -31,7 +32,7 @@ spec:
   serviceName: {{ $name }}-agent
   replicas: {{ $own.replicas }}
   podManagementPolicy: Parallel
-  # Gives an agent's workers time to join their jobs before the next agent is upgraded.
+  # Gives an agent's workers time to join their jobs before the next agent is replaced.
   minReadySeconds: 10
   selector:
     matchLabels: {{- $labels | nindent 6 }}

@@ -1,4 +1,5 @@
 {{- $name := include "convoy.name" . -}}
+{{- include "convoy.refuseRollingUpgrade" (list . (printf "%s-coordinator" $name)) -}}
 {{- $own := .Values.coordinators -}}
 {{- $labels := printf "%s\napp.kubernetes.io/component: coordinator" (include "convoy.labels" .) -}}
 # For clients: any ready coordinator forwards requests to the leader.

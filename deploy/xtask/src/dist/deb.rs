@@ -37,7 +37,7 @@ pub(super) fn pack(workspace: &Workspace, programs: &Path, tree: &Path, out: &Pa
     }
     let control = tree.join("DEBIAN");
     write(&control.join("conffiles"), &conffiles)?;
-    for script in ["postinst", "prerm"] {
+    for script in ["preinst", "postinst", "prerm"] {
         write(&control.join(script), &source(script)?)?;
         fs::set_permissions(control.join(script), Permissions::from_mode(0o755))?;
     }
@@ -70,6 +70,32 @@ fn configuration(workspace: &Workspace, service: &str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Runs `preinst` where systemd reports only the unit `active` as running.
+    fn run_preinst(action: &str, active: &str) -> std::process::Output {
+        let folder = tempfile::tempdir().unwrap();
+        let systemctl = folder.path().join("systemctl");
+        fs::write(&systemctl, format!("#!/bin/sh\n[ \"$3\" = {active} ]")).unwrap();
+        fs::set_permissions(&systemctl, Permissions::from_mode(0o755)).unwrap();
+        let script = Workspace::locate()
+            .unwrap()
+            .root
+            .join("deploy/debian/preinst");
+        let mut shell = Command::new("/bin/sh");
+        shell.arg(script).arg(action).env("PATH", folder.path());
+        shell.output().unwrap()
+    }
+
+    #[test]
+    fn package_refuses_to_replace_running_programs() {
+        for service in ["convoy-agent", "convoy-coordinator"] {
+            let output = run_preinst("upgrade", service);
+            assert!(!output.status.success());
+            assert!(String::from_utf8_lossy(&output.stderr).contains(service));
+        }
+        assert!(run_preinst("upgrade", "sshd").status.success());
+        assert!(run_preinst("install", "convoy-agent").status.success());
+    }
 
     #[test]
     fn installed_configuration_names_nothing_in_the_source_tree() {

@@ -43,6 +43,7 @@ pub(super) const TABLE: &Table<LongStep> = &[
     ("deploy/python/", &[Dist]),
     ("deploy/site/", &[Publishing]),
     ("deploy/slurm/", &[Slurm]),
+    ("deploy/upgrade.py", &[Upgrade]),
     ("deploy/xtask/compile-packages.sh", &[Dist]),
     ("deploy/xtask/quickstart.toml", &[Quickstart]),
     ("deploy/xtask/shortcuts.toml", &[Quickstart]),
