@@ -61,24 +61,21 @@ pub fn redacted_spec(json: &str) -> Option<String> {
 }
 
 /// A spec's JSON for a bucket, from which the job can continue: all URLs are [`redacted`], and
-/// every value of `[env]` is [`MASK`]. Returns `json` unchanged if there is nothing to hide, and
-/// `{}` if it is invalid.
+/// secret arguments and every value of `[env]` are [`MASK`]. Returns `json` unchanged if there is
+/// nothing to hide, and `{}` if it is invalid.
 #[must_use]
 pub fn masked_spec(json: &str) -> String {
     masked_with(json, |_| ())
 }
 
-/// A spec's JSON for users other than its owner and admins. It is a [`masked_spec`] in which secret
-/// arguments and the digests of inputs are masked too.
+/// A spec's JSON for users other than its owner and admins. It is a [`masked_spec`] in which the
+/// digests of inputs are masked too.
 #[must_use]
 pub fn public_spec(json: &str) -> String {
-    masked_with(json, |spec| {
-        arguments::hide(spec, MASK);
-        mask_digests(spec);
-    })
+    masked_with(json, mask_digests)
 }
 
-/// Whether `json` is a [`public_spec`] that lacks a secret argument.
+/// Whether `json` is a [`masked_spec`] that lacks a secret argument.
 #[must_use]
 pub fn has_masked_argument(json: &str) -> bool {
     let Ok(mut spec) = serde_json::from_str::<Value>(json) else {
@@ -117,6 +114,7 @@ fn masked_with(json: &str, mask_more: impl FnOnce(&mut Value)) -> String {
     for (_, value) in variables.into_iter().flatten() {
         *value = MASK.into();
     }
+    arguments::hide(&mut sanitized, MASK);
     mask_more(&mut sanitized);
     match sanitized == original {
         true => json.to_owned(),
@@ -221,7 +219,7 @@ mod tests {
         let shown = public_spec(&original);
         assert_eq!(shown, spec(&format!("{:0<64}", "ab".repeat(6)), MASK));
         assert!(has_masked_argument(&shown) && !has_masked_argument(&original));
-        assert_eq!(masked_spec(&original), original);
+        assert_eq!(masked_spec(&original), spec(&"ab".repeat(32), MASK));
     }
 
     #[test]

@@ -103,7 +103,7 @@ pub(super) fn validate_spec(
     let stored = StoredSpec::new(&spec).map_err(invalid)?;
     if has_masked_argument(stored.json()) {
         return Err(Status::invalid_argument(
-            "an argument of the spec is a placeholder for another user's secret: write your own value",
+            "an argument of the spec is only a placeholder for a secret: write your own value",
         ));
     }
     check_message_size(stored.json(), workers)

@@ -15,6 +15,7 @@ use convoy_cli::worker_program::WorkerProgram;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::limits::MAX_SLOTS;
+use convoy_common::redaction::{MASK, has_masked_argument};
 use convoy_common::spec::{JobSpec, check_message_size, is_remote};
 use convoy_inputs::{CodeFiles, Store};
 use convoy_process::python::{EXTENSION_FILE, find_python};
@@ -104,6 +105,20 @@ impl PreparedRun<'_> {
     }
 }
 
+/// Refuses a spec from a bucket whose secret arguments have not been set again.
+fn check_arguments(spec: &JobSpec) -> anyhow::Result<()> {
+    if !has_masked_argument(&spec.to_json()?) {
+        return Ok(());
+    }
+    let headline =
+        format!("a secret argument of the script is {MASK}, since buckets don't store it");
+    let hint =
+        "pass it again, with --set 'python.arguments=[...]' or --set python.parameters.NAME=VALUE";
+    Err(Diagnostic::error(Code::INVALID_VALUE, headline)
+        .hint(hint)
+        .into())
+}
+
 /// Checks spec, data, folders and binaries, and the number of workers if that is known.
 pub(super) fn inspect(
     options: &RunOptions,
@@ -121,6 +136,7 @@ pub(super) fn inspect(
         growth::check_workers(&original_spec, workers, &job)?;
     }
     check_local_slots(options, &original_spec)?;
+    check_arguments(&original_spec)?;
     let mut spec = original_spec.clone();
     spec.resolve_paths(&spec_dir);
     let newest_in_bucket = super::bucket_access::check(options, &spec)
