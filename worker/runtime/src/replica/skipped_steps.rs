@@ -1,4 +1,4 @@
-//! Fails a job that skips most of its steps because they are not finite. An overflow of f16 does
+//! Fails a job that skips over a tenth of its steps because they are not finite. An overflow of f16 does
 //! not count, since that step is computed again with a lower loss scale.
 //!
 //! **Invariant:** all members of a group have the same counts, since each generation starts at 0.
@@ -10,15 +10,17 @@ use super::group::JoinedGroup;
 use super::interruption::Interruption;
 use super::training::Training;
 
-/// A job fails once a stretch of its steps has this many more skipped than applied ones. Bad
-/// samples rarely fill as many batches, and diverged weights never recover.
+/// This many applied steps make up for a skipped one, so a job may skip a tenth of its steps.
+const APPLIED_PER_SKIPPED: u64 = 9;
+/// A job fails once it has not made up for this many skipped steps. Bad samples rarely fill as
+/// many batches, and diverged weights never recover.
 const MAX_EXCESS: u64 = 50;
 /// The limit after a job's last step, when it can no longer recover.
 const MAX_FINAL_EXCESS: u64 = 10;
 /// A checkpoint is requested at this excess, so that it is complete before the job fails.
 const SAVING_EXCESS: u64 = 5;
 
-/// The latest stretch of steps of which most were skipped.
+/// The latest stretch of steps of which over a tenth were skipped.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SkippedStretch {
     skipped: u64,
@@ -31,7 +33,7 @@ impl SkippedStretch {
             true => self.skipped += 1,
             false => self.applied += 1,
         }
-        if self.applied >= self.skipped {
+        if self.excess() == 0 {
             *self = Self::default();
         }
     }
@@ -50,7 +52,8 @@ impl SkippedStretch {
     }
 
     fn excess(self) -> u64 {
-        self.skipped - self.applied
+        self.skipped
+            .saturating_sub(self.applied / APPLIED_PER_SKIPPED)
     }
 }
 
@@ -60,7 +63,7 @@ impl Training {
             return;
         }
         self.skipped_stretch.record(is_skipped);
-        if self.skipped_stretch.calls_for_checkpoint() {
+        if is_skipped && self.skipped_stretch.calls_for_checkpoint() {
             self.agenda.request_checkpoint();
         }
     }
@@ -106,12 +109,15 @@ mod tests {
     }
 
     #[test]
-    fn job_fails_if_it_skips_most_steps_even_with_good_ones_between() {
-        let fails = |pattern, repeats| stretch_after(pattern, repeats).is_fatal(5_000, 9_000);
+    fn job_fails_if_it_skips_over_a_tenth_of_its_steps_even_with_good_ones_between() {
+        let fails =
+            |pattern: &[bool], repeats| stretch_after(pattern, repeats).is_fatal(5_000, 9_000);
         assert!(!fails(&[true], 49));
         assert!(fails(&[true], 50));
         assert!(fails(&[true, true, true, false], 100));
-        assert!(!fails(&[true, false, false], 1_000));
+        assert!(fails(&[true, false, false], 100));
+        let one_in_ten = [&[true], [false; 9].as_slice()].concat();
+        assert!(!fails(&one_in_ten, 1_000));
     }
 
     #[test]
