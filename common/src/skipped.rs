@@ -34,20 +34,23 @@ impl SkippedSamples {
     }
 }
 
-/// Formats as `3 of 48 training and 1 of 12 test samples`.
+/// Formats as `3 of 48 training and 1 of 12 held-out samples`. A single such split may serve for
+/// validation or as a test.
 impl fmt::Display for SkippedSamples {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_lower_bound {
             f.write_str("at least ")?;
         }
         write!(f, "{} of {} training", self.train, self.train_samples)?;
+        let mut split = "held-out";
         if self.validation_samples > 0 {
+            split = "test";
             let (skipped, total) = (self.validation, self.validation_samples);
             write!(f, ", {skipped} of {total} validation")?;
         }
         write!(
             f,
-            " and {} of {} test samples",
+            " and {} of {} {split} samples",
             self.test, self.test_samples
         )
     }
@@ -72,11 +75,11 @@ mod tests {
         assert_eq!(text(&[]), None);
         assert_eq!(
             text(&[epoch(4, false), epoch(3, false), epoch(1, true)]).unwrap(),
-            "3 of 48 training and 0 of 12 test samples"
+            "3 of 48 training and 0 of 12 held-out samples"
         );
         assert_eq!(
             text(&[epoch(1, true)]).unwrap(),
-            "at least 1 of 48 training and 0 of 12 test samples"
+            "at least 1 of 48 training and 0 of 12 held-out samples"
         );
     }
 }

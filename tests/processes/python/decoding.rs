@@ -111,7 +111,7 @@ fn dropped_and_broken_samples_are_counted_and_change_no_other_data_shard() {
     let weight = summary["metrics"]["weight"].as_f64().unwrap();
     assert!((weight + 5.0).abs() < 1e-5, "{weight}");
     assert_eq!(summary["metrics"]["mean"], 109.5);
-    let counts = "5 of 80 training and 4 of 16 test samples";
+    let counts = "5 of 80 training and 4 of 16 held-out samples";
     job.expect("audit train-2", 0, &["exactly once", counts]);
     assert!(job.logs().contains("OSError: image file is truncated"));
 }
@@ -222,7 +222,7 @@ fn long_detector_on_parquet_files_is_unchanged_by_kills_outages_and_a_pause() {
             summary["metrics"]["iou"].as_f64() > Some(0.5),
             "{summary:#}"
         );
-        let counts = "72 of 6000 training and 4 of 250 test samples";
+        let counts = "72 of 6000 training and 4 of 250 held-out samples";
         job.expect("describe train-2", 0, &[counts]);
     }
 }
