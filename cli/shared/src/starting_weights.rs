@@ -46,14 +46,7 @@ pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> 
     };
     let file = open_custom_network(path, spec, (shape, model.outputs()));
     let file = file.context("model.file can't be used")?;
-    let is_channels_last = spec.training.memory_format == MemoryFormat::ChannelsLast;
-    if is_channels_last && file.network.writes_through_reshape() {
-        let headline = "the model modifies a reshaped tensor in place, and that write may be lost with channels_last";
-        let hint = "export the model again, or set training.memory_format = \"contiguous\"";
-        return Err(Diagnostic::error(Code::INVALID_MODEL, headline)
-            .hint(hint)
-            .into());
-    }
+    check_memory_format(spec, &file)?;
     let RankingMetric { metric, direction } = ranking_metric(spec, &file.network)?;
     let mut summary = format!("network: {}", file.summary());
     if !is_reserved(&metric) {
@@ -69,6 +62,19 @@ pub fn check(spec: &JobSpec, data: &Workload) -> anyhow::Result<Option<String>> 
         summary += &format!("\n{}", warning.render());
     }
     Ok(Some(summary))
+}
+
+/// Refuses a network that may compute other results in the spec's memory format.
+pub fn check_memory_format(spec: &JobSpec, file: &NetworkFile) -> anyhow::Result<()> {
+    let is_channels_last = spec.training.memory_format == MemoryFormat::ChannelsLast;
+    if is_channels_last && file.network.writes_through_reshape() {
+        let headline = "the model modifies a reshaped tensor in place, and that write may be lost with channels_last";
+        let hint = "export the model again, or set training.memory_format = \"contiguous\"";
+        return Err(Diagnostic::error(Code::INVALID_MODEL, headline)
+            .hint(hint)
+            .into());
+    }
+    Ok(())
 }
 
 /// What may go wrong with the custom `network`, which was read from `path`.

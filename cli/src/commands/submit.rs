@@ -17,6 +17,7 @@ use convoy_common::inputs::InputKind;
 use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{DataFiles, JobSpec, PORTING_HINT};
 use convoy_data::{DataSource, Files};
+use convoy_network::NetworkFile;
 use convoy_output::eprint_line;
 
 use super::block_on;
@@ -89,6 +90,7 @@ fn submit_with(
     let mut request = arguments.scheduling.request()?;
     starting_weights::check_built_in_metric(&spec, &spec.model)?;
     let folder = arguments.spec.folder()?;
+    check_local_network(&spec, &folder)?;
     let jobs = JobsClient::new(arguments.coordinators.caller()?);
     block_on(async {
         let uploader = InputUploader {
@@ -179,6 +181,15 @@ fn check_local_data(mut spec: JobSpec, folder: &Path, is_uploaded: bool) -> anyh
         Err(error) => warn_about_this_machine(&error),
     }
     Ok(())
+}
+
+/// A network file that can't be read here is left to the upload and to the nodes.
+fn check_local_network(spec: &JobSpec, folder: &Path) -> anyhow::Result<()> {
+    let path = spec.model.file.as_ref().map(|file| folder.join(file));
+    match path.and_then(|path| NetworkFile::open(&path).ok()) {
+        Some(file) => starting_weights::check_memory_format(spec, &file),
+        None => Ok(()),
+    }
 }
 
 /// Reports an error that the nodes may not have, since their files and credentials may differ.
