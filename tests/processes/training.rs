@@ -152,7 +152,7 @@ fn only_a_verbose_run_prints_generations_pids_and_log_paths() {
 }
 
 #[test]
-fn a_killed_convoy_leaves_no_process_behind() {
+fn a_killed_convoy_leaves_no_process_behind_and_its_run_is_still_found() {
     let bench = TestBench::new();
     let address = free_address();
     let run = start_endless_run(&bench, &address);
@@ -160,6 +160,8 @@ fn a_killed_convoy_leaves_no_process_behind() {
     let result = run.wait();
     assert_eq!(result.code, None);
     assert_cleaned_up(&result, &address);
+    let listing = bench.start("runs").wait().text;
+    assert!(listing.contains("tiny-1 was killed"), "{listing}");
 }
 
 #[test]

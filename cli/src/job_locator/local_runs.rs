@@ -9,6 +9,7 @@ use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_launch::archive::{self, Archive};
 use convoy_launch::live::LiveRun;
+use convoy_output::eprint_line;
 use convoy_status::JobSummary;
 
 use super::LocatedJob;
@@ -27,6 +28,11 @@ pub(crate) async fn list_runs(
     for id in archive::job_folders(work_dir)? {
         if let Some(run) = LiveRun::connect(work_dir, &id)? {
             add_runs(&run.jobs, &mut runs).await?;
+        } else if lacks_archive(work_dir, &id) {
+            eprint_line(format_args!(
+                "job {id} was killed, or is still starting; {}",
+                resume_hint(&id)
+            ));
         }
     }
     if !only_running {
@@ -58,6 +64,15 @@ pub(super) fn is_unfinished(work_dir: &Path, id: &JobId) -> bool {
     work_dir.join(id.as_str()).join(COORDINATOR_FOLDER).is_dir()
 }
 
+/// Whether a run that is not running has left no archive either.
+fn lacks_archive(work_dir: &Path, id: &JobId) -> bool {
+    is_unfinished(work_dir, id) && !archive::contains(work_dir, id)
+}
+
+fn resume_hint(id: &JobId) -> String {
+    format!("resume a killed run with `convoy run SPEC --workers N --resume={id}`")
+}
+
 /// Calls `action` with the job of a run in `work_dir`: from the run itself, or from its archive.
 pub(crate) async fn with_run<T>(
     work_dir: &Path,
@@ -67,14 +82,12 @@ pub(crate) async fn with_run<T>(
     if let Some(run) = LiveRun::connect(work_dir, id)? {
         return with_client(&run.jobs, Some(work_dir.to_owned()), id, action).await;
     }
-    if is_unfinished(work_dir, id) && !archive::contains(work_dir, id) {
+    if lacks_archive(work_dir, id) {
         let headline = format!("job {id} is not running in {}", work_dir.display());
         bail!(
             Diagnostic::error(Code::JOB_STATE, headline)
                 .cause("it was killed, or is still starting")
-                .hint(format!(
-                    "resume a killed run with `convoy run SPEC --workers N --resume={id}`"
-                ))
+                .hint(resume_hint(id))
         );
     }
     let archive = Archive::open_run(work_dir, id).await?;
