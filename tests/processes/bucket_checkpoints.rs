@@ -176,7 +176,8 @@ fn long_machine_without_any_file_continues_a_script_by_its_address() {
             .extend(variables.map(|(name, value)| (name, value.into())));
     }
     let run = "run train.toml --workers 1 --set checkpoints.folder=s3://b/runs --set env.TEAM=a";
-    first.expect(&format!("{run} --pause-after-epoch 1"), 0, &[]);
+    let secret = "--set python.parameters.hub_token=a";
+    first.expect(&format!("{run} {secret} --pause-after-epoch 1"), 0, &[]);
     for file in ["train.py", "train.toml"] {
         fs::remove_file(second.path(file)).unwrap();
     }
@@ -185,6 +186,8 @@ fn long_machine_without_any_file_continues_a_script_by_its_address() {
     second.expect(&format!("{resume} --resume"), 1, &["needs TEAM"]);
     let resume = format!("{resume} --resume --set env.TEAM=a");
     second.expect(&resume, 1, &["add --trust"]);
+    second.expect(&format!("{resume} --trust"), 1, &["is (masked)"]);
+    let resume = format!("{resume} {secret}");
     let changed = format!("{resume} --trust --set training.seed=5");
     second.expect(&changed, 1, &["convoy fork s3://b/runs/train-1"]);
     let paused = format!("{resume} --trust --pause-after-epoch 2");
