@@ -39,19 +39,16 @@ fn other_encodings_are_rejected_with_location_and_hint() {
     let hint = || Some("save it as UTF-8".to_owned());
     let latin = VALID.replace("[model]", "# Gr\u{f6}\u{df}e\n[model]");
     let latin: Vec<u8> = latin.chars().map(|character| character as u8).collect();
-    let reason = "the byte 0xf6 is not UTF-8; the file has another encoding, such as Windows-1252";
+    let reason = "the file is neither UTF-8 nor UTF-16 with a byte-order mark";
     assert_eq!(only_problem(&latin), (3, 5, reason.to_owned(), hint()));
 
     let without_bom = &utf16(VALID, u16::to_le_bytes)[2..];
-    let reason = "the file is UTF-16 without a byte-order mark";
     assert_eq!(only_problem(without_bom), (1, 1, reason.to_owned(), hint()));
-    let reason = "the file is UTF-32";
     let utf32 = [0xff, 0xfe, 0, 0, b'n', 0, 0, 0];
     assert_eq!(only_problem(&utf32), (1, 1, reason.to_owned(), hint()));
 
     let mut truncated = utf16("a = 1\nb = 2", u16::to_le_bytes);
     truncated.pop();
-    let reason = "the file is not valid UTF-16";
     assert_eq!(only_problem(&truncated), (2, 5, reason.to_owned(), hint()));
 }
 
