@@ -11,6 +11,7 @@ const LIBTORCH_CUDA: &str = "libtorch_cuda.so";
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=driver");
+    println!("cargo::rerun-if-changed=../../worker/kernels/src/gpu/sums.cu");
     println!("cargo::rerun-if-env-changed=CLIPPY_ARGS");
     // Clippy runs build scripts separately, and does not need the libraries.
     if env::var_os("CLIPPY_ARGS").is_some() {
@@ -31,7 +32,17 @@ fn main() -> io::Result<()> {
 fn build_driver(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     let cuda = folder.join("libcuda.so");
-    run(shared_library(&cuda).arg("driver/libcuda.cpp"));
+    // Optimised, because they pass over all gradients. A misaligned access traps, as on a GPU.
+    let kernels = folder.join("kernels.o");
+    run(compiler(&kernels)
+        .args(["-O2", "-fno-strict-aliasing", "-Wno-unknown-pragmas"])
+        .args(["-fsanitize=alignment", "-fsanitize-undefined-trap-on-error"])
+        .args(["-c", "driver/kernels.cpp"]));
+    run(shared_library(&cuda)
+        .arg("driver/libcuda.cpp")
+        .arg(&kernels));
+    // Without a version, so that PyTorch's libraries still get the real one.
+    run(shared_library(&folder.join("libnvrtc.so")).arg("driver/nvrtc.cpp"));
     run(shared_library(&folder.join("libnvidia-ml.so.1"))
         .arg("driver/nvml.cpp")
         .arg(&cuda));

@@ -5,9 +5,10 @@ use crate::rust_source::{code_only, has_word};
 use crate::tree::{File, Finding};
 
 /// The only crates that use FFI.
-const UNSAFE_CRATES: [&str; 5] = [
+const UNSAFE_CRATES: [&str; 6] = [
     "worker/collective/",
     "worker/jpeg/",
+    "worker/kernels/",
     "worker/python/",
     "worker/torch/",
     "tests/gpu-stand-in/",

@@ -6,6 +6,7 @@
 
 #include "assertions.h"
 #include "devices.h"
+#include "kernels.h"
 #include "memory.h"
 #include "report.h"
 #include "stream.h"
@@ -21,7 +22,9 @@ enum Result {
   OUT_OF_MEMORY = 2,
   NO_DEVICE = 100,
   INVALID_DEVICE = 101,
+  INVALID_IMAGE = 200,
   INVALID_CONTEXT = 201,
+  NOT_FOUND = 500,
   NOT_READY = 600,
   ASSERT = 710,
 };
@@ -37,7 +40,9 @@ constexpr ErrorText ERROR_TEXTS[] = {
     {OUT_OF_MEMORY, "CUDA_ERROR_OUT_OF_MEMORY", "out of memory"},
     {NO_DEVICE, "CUDA_ERROR_NO_DEVICE", "no CUDA-capable device is detected"},
     {INVALID_DEVICE, "CUDA_ERROR_INVALID_DEVICE", "invalid device ordinal"},
+    {INVALID_IMAGE, "CUDA_ERROR_INVALID_IMAGE", "device kernel image is invalid"},
     {INVALID_CONTEXT, "CUDA_ERROR_INVALID_CONTEXT", "invalid device context"},
+    {NOT_FOUND, "CUDA_ERROR_NOT_FOUND", "named symbol not found"},
     {NOT_READY, "CUDA_ERROR_NOT_READY", "device not ready"},
     {ASSERT, "CUDA_ERROR_ASSERT", "device-side assert triggered"},
 };
@@ -54,6 +59,15 @@ struct Event {
   uint64_t mark = 0;
   // How many of libtorch's calls precede it.
   uint64_t calls = 0;
+};
+
+struct Module {
+  int context;
+};
+
+struct Function {
+  int context;
+  OwnKernel kernel;
 };
 
 template <class T, class U>
@@ -174,6 +188,28 @@ Result cuStreamWaitEvent(Stream* stream, Event* event, unsigned flags) {
 
 Result cuLaunchHostFunc(Stream* stream, void (*function)(void*), void* argument) {
   or_default(stream)->enqueue([=] { function(argument); });
+  return SUCCESS;
+}
+
+Result cuModuleLoadData(Module** module, const char* image) {
+  if (lacks_context()) return INVALID_CONTEXT;
+  // Stricter than CUDA, which also takes PTX.
+  if (std::strncmp(image, "\177ELF", 4) != 0) return INVALID_IMAGE;
+  return answer(module, new Module{current_context()});
+}
+
+Result cuModuleGetFunction(Function** function, Module* module, const char* name) {
+  const OwnKernel kernel = find_own_kernel(name);
+  return kernel == nullptr ? NOT_FOUND : answer(function, new Function{module->context, kernel});
+}
+
+Result cuLaunchKernel(Function* function, unsigned blocks, unsigned, unsigned, unsigned threads,
+                      unsigned, unsigned, unsigned, Stream* stream, void** arguments, void**) {
+  if (function->context != current_context()) return INVALID_CONTEXT;
+  if (is_assertion_visible()) return ASSERT;
+  // Stricter than CUDA: the driver's other streams are those of collectives.
+  if (blocks == 0 || stream != nullptr) return INVALID_VALUE;
+  function->kernel({blocks, threads, arguments});
   return SUCCESS;
 }
 

@@ -42,6 +42,13 @@ def replace_runtime() -> None:
     """Answers what a worker asks `torch.cuda`, which would call CUDA's runtime."""
     pid = os.getpid()
     torch = importlib.import_module("torch")
+    # For the driver, all of libtorch's streams are the default one.
+    stream_type = type("Stream", (torch.Stream,), {"cuda_stream": 0})
+
+    def current_stream(device: Any = None) -> Any:
+        stream = torch.accelerator.current_stream(device)
+        return stream_type(stream.stream_id, stream.device_index, stream.device_type)
+
     vars(importlib.import_module("torch.cuda")).update(
         is_available=lambda: True,
         is_initialized=lambda: os.getpid() == pid,
@@ -53,9 +60,9 @@ def replace_runtime() -> None:
         reset_accumulated_memory_stats=lambda: torch._C._accelerator_resetAccumulatedStats(0),
         synchronize=lambda device=None: torch.accelerator.synchronize(),
         # These go through libtorch's interface for any accelerator.
-        Stream=type("Stream", (torch.Stream,), {}),
+        Stream=stream_type,
         stream=lambda stream: stream,
-        current_stream=torch.accelerator.current_stream,
+        current_stream=current_stream,
         manual_seed=lambda seed: _STAND_IN.stand_in_seed(ctypes.c_uint64(seed)),
         default_generators=[
             SimpleNamespace(

@@ -23,7 +23,13 @@ macro_rules! call {
 /// Makes this process use the fake libraries instead of NVIDIA's. Call it before anything loads
 /// CUDA or NCCL.
 pub fn install() {
+    static NVRTC: OnceLock<Library> = OnceLock::new();
     nccl();
+    NVRTC.get_or_init(|| {
+        // SAFETY: it has no constructors. It is local, so that it hides nothing of a real NVRTC.
+        let loaded = unsafe { Library::open(Some(artifact_path("driver/libnvrtc.so")), RTLD_NOW) };
+        loaded.expect("the stand-in has an NVRTC")
+    });
 }
 
 /// The path of an NCCL that lacks `ncclBroadcast`.

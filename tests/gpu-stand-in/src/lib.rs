@@ -1,8 +1,8 @@
 //! The GPU stand-in: fake GPUs for tests on machines without real ones. Convoy's programs run on it
 //! unchanged.
 //!
-//! `driver/` replaces NVIDIA's driver, NVML and NCCL. `libtorch/` is a `libtorch_cuda.so` that runs
-//! CPU kernels on CUDA tensors. The README lists the mistakes that they detect.
+//! `driver/` replaces NVIDIA's driver, NVML, NVRTC and NCCL. `libtorch/` is a `libtorch_cuda.so`
+//! that runs CPU kernels on CUDA tensors. The README lists the mistakes that they detect.
 //!
 //! - Process tests start programs with the environment of a [`StandIn`].
 //! - PyTorch scripts import `python/gpu_stand_in.py`.

@@ -1,1 +1,7 @@
-//! The kernels that both engines run.
+//! The kernels that both engines run: gradient sums for CPUs and for GPUs.
+//!
+//! CUDA source is compiled at run time by the NVRTC that torch brings, so neither building nor
+//! running needs a toolkit. **Absent:** libtorch; the kernels take slices and addresses.
+
+pub mod cpu;
+pub mod gpu;

@@ -39,7 +39,9 @@ impl Queue {
 }
 
 /// What the tests of single crates need besides libtorch.
-const CRATE_NEEDS: [(&str, &[Need]); 3] = [
+const CRATE_NEEDS: [(&str, &[Need]); 4] = [
+    // For the NVRTC that torch brings.
+    ("convoy-kernels", &[Need::Python(&python::TORCHVISION)]),
     ("convoy-torch", &[Need::Python(&python::TORCHVISION)]),
     ("convoy-training", &[Need::Python(&python::TORCHVISION)]),
     (

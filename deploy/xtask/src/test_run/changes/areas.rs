@@ -211,6 +211,7 @@ pub(super) const TABLE: &Table<Area> = &[
     ("worker/data/", &[Training, Data]),
     ("worker/engine/", &[Training, Recovery, Scripts]),
     ("worker/jpeg/", &[Data]),
+    ("worker/kernels/", &[Training, Scripts, Ranks, Gpu, GpuScripts]),
     ("worker/membership/", &[Recovery, Faults]),
     ("worker/metrics/", &[Networks]),
     ("worker/network/", &[Training, Networks]),
