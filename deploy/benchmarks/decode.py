@@ -36,7 +36,7 @@ CAPTION = b"a picture of coloured noise, which compresses about as well as a pho
 # WebDataset's usual shuffle buffer, in samples.
 SHUFFLED = 1_000
 SPEC = """name = "decode"
-python = {{ script = "train.py", edition = 2, decode = true, parameters = {{ crop = {crop} }} }}
+python = {{ script = "train.py", decode = true, parameters = {{ crop = {crop} }} }}
 data = {{ format = "raw", train = "s3://{bucket}/{name}/*.tar", cache_mb = {cache_mb} }}
 training = {{ epochs = 1, global_batch = {batch}, data_shards = 1, data_threads = {processes} }}
 checkpoints = {{ folder = "checkpoints" }}

@@ -26,7 +26,6 @@ TIMEOUT_SECONDS = 600
 SPEC = """name = "join"
 [python]
 script = "join_script.py"
-edition = 2
 [training]
 epochs = 1000
 global_batch = 4

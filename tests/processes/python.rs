@@ -95,10 +95,8 @@ def after_step(model, progress):
 #[ignore = "starts a cluster and PyTorch"]
 fn long_submit_that_waits_shows_the_warnings_about_a_script() {
     let code = "
-plain_loss = loss
-def loss(model, batch, progress):
-    torch.distributed.all_reduce(torch.ones(()))
-    return plain_loss(model, batch, progress)";
+def report(model, progress):
+    return {}";
     let Some(job) = ScriptJob::tiny(code) else {
         return;
     };
@@ -111,7 +109,7 @@ def loss(model, batch, progress):
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(output.status.success(), "{text}");
     assert!(
-        text.contains("warning: all_reduce() in train.py:"),
+        text.contains("warning: Convoy does not call report()"),
         "{text}"
     );
 }

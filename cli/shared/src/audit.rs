@@ -231,7 +231,7 @@ mod tests {
         let verdict_for = |hash_sum| {
             let mut reply = finished_ledger(SAMPLES, hash_sum);
             reply.spec_json = r#"{"name": "mix", "checkpoints": {"folder": "/checkpoints"},
-                "python": {"script": "/a.py", "edition": 2, "decode": true},
+                "python": {"script": "/a.py", "decode": true},
                 "data": {"format": "raw", "sources": [{"name": "web", "train": "/a", "weight": 4},
                     {"name": "art", "train": "/b", "weight": 1}]},
                 "training": {"epochs": 1, "global_batch": 10}, "elastic": {"max_workers": 2}}"#

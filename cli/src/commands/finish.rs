@@ -144,8 +144,7 @@ async fn read_spec(job: &LocatedJob, arguments: &FinishArguments) -> anyhow::Res
     let mut spec = JobSpec::from_masked_json(&submitted.spec_json)?;
     if !has_rest_of_script(&spec) {
         let headline = format!("job {id} has no script to finish");
-        let cause = "only a Trainer script with python.main and python.edition = 2 continues \
-                     after training";
+        let cause = "only a Trainer script with python.main continues after training";
         let error = Diagnostic::error(Code::WRONG_JOB_KIND, headline).cause(cause);
         bail!(error.hint(format!("`convoy fetch {id}` saves the job's result")));
     }

@@ -115,16 +115,13 @@ fn new_lists_the_parameters_and_writes_a_spec_that_validates() {
 }
 
 #[test]
-fn new_checks_and_writes_the_second_edition_unless_told_otherwise() {
-    for (flags, edition) in [("", Some(2)), (" --set python.edition=1", None)] {
-        let project = Project::new(100);
-        project.expect(&format!("new train.py{flags}"), 0, "next:");
-        let checked = project.dir.json("checked.json");
-        assert_eq!(checked["python"]["edition"].as_u64(), edition);
-        let spec = JobSpec::parse(&project.spec_text(), "train.toml").unwrap();
-        assert!(spec.elastic.learn_timeouts);
-        assert_eq!(spec.python.unwrap().later_edition().map(u64::from), edition);
-    }
+fn new_writes_learned_timeouts_and_no_edition() {
+    let project = Project::new(100);
+    project.expect("new train.py", 0, "next:");
+    let text = project.spec_text();
+    assert!(!text.contains("edition"), "{text}");
+    let spec = JobSpec::parse(&text, "train.toml").unwrap();
+    assert!(spec.elastic.learn_timeouts);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::command::TRAINING_KEYS;
+use super::python::VALID_EDITION;
 use super::rules::{check_rules, command, python};
 use super::{JobSpec, SpecErrors, WeightsSource};
 use crate::document::{self, Document, Finding};
@@ -33,8 +34,8 @@ impl Document for JobSpec {
         paths
     }
 
-    /// Moves a URL in `checkpoints.folder` to `checkpoints.bucket`, and derives the defaults of a
-    /// training job.
+    /// Moves a URL in `checkpoints.folder` to `checkpoints.bucket`, drops `python.edition`, and
+    /// derives the defaults of a training job.
     fn derive_defaults(&mut self, has_key: impl Fn(&str, &str) -> bool) {
         // Older versions would mistake a URL in `folder` for a local path. They reject the unknown
         // key `bucket`, which is the safer outcome.
@@ -46,6 +47,9 @@ impl Document for JobSpec {
         {
             checkpoints.bucket = Some(address.to_owned());
             checkpoints.folder = "checkpoints".into();
+        }
+        if let Some(python) = &mut self.python {
+            python.edition.take_if(|edition| *edition == VALID_EDITION);
         }
         match self.kind() {
             JobKind::Training => self.derive_training_defaults(has_key),

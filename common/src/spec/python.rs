@@ -17,8 +17,8 @@ pub(super) const MAX_ARGUMENTS: usize = 1_000;
 const MAX_ACCEPTED_NAMES: usize = 100;
 const MAX_ACCEPTED_NAME_BYTES: usize = 100;
 
-/// The `edition` of a spec that names none.
-const FIRST_EDITION: u32 = 1;
+/// The only valid `edition`, which `convoy new` used to write.
+pub(super) const VALID_EDITION: u32 = 2;
 
 /// Your own PyTorch code.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema, Validate)]
@@ -29,13 +29,11 @@ pub struct PythonSpec {
     #[schemars(length(min = 1))]
     #[garde(custom(file_path))]
     pub script: PathBuf,
-    /// Which rules apply to the script. Edition 2, which `convoy new` writes, refuses much that
-    /// would change results, where edition 1 mostly warns. It also connects Accelerate and Fabric
-    /// to the ranks.
-    #[serde(default = "first_edition", skip_serializing_if = "is_first_edition")]
-    #[schemars(!skip_serializing_if)]
-    #[garde(range(min = FIRST_EDITION, max = PythonSpec::NEWEST_EDITION))]
-    pub edition: u32,
+    /// Has no effect, and may be removed. Only 2 is valid. Default: none.
+    // Parsing drops a valid value, so that specs with and without the key are equal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[garde(skip)]
+    pub(super) edition: Option<u32>,
     /// A parent folder of the script, to use as the job's code and working directory. Default: the
     /// script's folder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -53,8 +51,8 @@ pub struct PythonSpec {
     #[garde(skip)]
     pub main: bool,
     /// Features of the script that Convoy can't run, and that it may leave out although they change
-    /// the training, such as `"strategy"`. The error that refuses one gives its name. Needs edition
-    /// 2. Default: none.
+    /// the training, such as `"strategy"`. The error that refuses one gives its name. Default:
+    /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[garde(
         length(max = MAX_ACCEPTED_NAMES),
@@ -63,7 +61,7 @@ pub struct PythonSpec {
     pub accept: Vec<String>,
     /// The job's model is its best checkpoint instead of its last, as with Hugging Face's
     /// `load_best_model_at_end`. `convoy fetch` and the rest of the script then get that one. Needs
-    /// `main` and edition 2.
+    /// `main`.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
@@ -86,7 +84,6 @@ pub struct PythonSpec {
     #[garde(skip)]
     pub sampler: bool,
     /// Let the script's `decode()` turn each raw sample of `[data]` into what `collate()` gets.
-    /// Needs edition 2.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
@@ -118,26 +115,11 @@ pub enum ScriptForm {
 }
 
 impl PythonSpec {
-    /// The `edition` of new specs.
-    pub const NEWEST_EDITION: u32 = 2;
-
-    /// The `edition`, unless it is the first, which needs no key and no newer release.
-    #[must_use]
-    pub fn later_edition(&self) -> Option<u32> {
-        Some(self.edition).filter(|edition| !is_first_edition(edition))
-    }
-
     /// Whether each data shard (micro-batch) is a `torch.distributed` rank, with its own replica of
     /// the script's state.
     #[must_use]
     pub fn has_ranks(&self) -> bool {
         self.ranks || self.form == ScriptForm::Step
-    }
-
-    /// Whether the script starts a Trainer, under the rules of edition 2 or later.
-    #[must_use]
-    pub fn follows_trainer(&self) -> bool {
-        self.main && self.later_edition().is_some()
     }
 
     /// The folder whose files are submitted as the job's code.
@@ -161,12 +143,4 @@ impl PythonSpec {
             folder.clone_into(project);
         }
     }
-}
-
-fn first_edition() -> u32 {
-    FIRST_EDITION
-}
-
-fn is_first_edition(edition: &u32) -> bool {
-    *edition == FIRST_EDITION
 }

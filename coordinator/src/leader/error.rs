@@ -141,10 +141,7 @@ impl KeyTooNew {
                 committed,
             })
         };
-        if spec.edition().is_some() {
-            let cure = "with --set python.edition=1";
-            refusal("python.edition", cure, ClusterVersion::EDITIONS)
-        } else if spec.is_watched() {
+        if spec.is_watched() {
             let cure = "without --watch";
             refusal("command.watch", cure, ClusterVersion::LEARNED_TIMEOUTS)
         } else if spec.learns_timeouts() {

@@ -82,7 +82,7 @@ pub struct NodeOffer {
     /// See [`Self::max_message_bytes`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_large_messages: bool,
-    /// The newest `python.edition` that its agent knows; 0 if the agent predates that key.
+    /// Only stored offers have it, and nothing reads it.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub newest_edition: u32,
     /// Whether its agent knows `elastic.learn_timeouts` and `command.watch`.

@@ -174,7 +174,7 @@ pub struct Evaluation {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_samples: Option<Box<SkippedSamples>>,
     /// Whether an older evaluation with the same score ranks higher, as under Lightning's and
-    /// Hugging Face's Trainers. The cluster sets this for jobs with a later `python.edition`.
+    /// Hugging Face's Trainers. The cluster sets this for scripts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub older_wins_tie: bool,
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use convoy_common::inputs::Pins;
 use convoy_common::job_kind::JobKind;
-use convoy_common::spec::{JobSpec, PythonSpec, SpecErrors, WorkerBounds};
+use convoy_common::spec::{JobSpec, SpecErrors, WorkerBounds};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::is_default;
@@ -17,6 +17,9 @@ use crate::retention::Retention;
 
 /// The stored `epochs` of a command. It has no epochs, but the stored form requires the field.
 const COMMAND_EPOCHS: u32 = 1;
+
+/// The stored `edition` of every new script.
+const SCRIPT_EDITION: u32 = 2;
 
 /// A validated job spec.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -50,7 +53,6 @@ pub struct StoredSpec {
     command: Option<RestartPolicy>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     edition: Option<u32>,
-    /// Only with a later `edition`.
     #[serde(default, skip_serializing_if = "is_default")]
     runs_trainer_loop: bool,
     /// Whether it is a fork with other batches than one of its ancestors.
@@ -113,7 +115,7 @@ impl StoredSpec {
             spares: spec.elastic.spares,
             has_bucket: spec.checkpoints.bucket.is_some(),
             command,
-            edition: spec.python.as_ref().and_then(PythonSpec::later_edition),
+            edition: spec.python.is_some().then_some(SCRIPT_EDITION),
             runs_trainer_loop: spec.runs_trainer_loop(),
             has_batch_changes: fork.is_some_and(|fork| !fork.batch_changes.is_empty()),
             learns_timeouts: spec.elastic.learn_timeouts || watched.is_some(),
@@ -210,7 +212,8 @@ impl StoredSpec {
         self.has_bucket
     }
 
-    /// `python.edition`, unless it is the first. Older agents can't read a spec with that key.
+    /// Set for a script, unless it was stored with edition 1. Its journal then replays with the
+    /// last of equal epochs as the best.
     #[must_use]
     pub fn edition(&self) -> Option<u32> {
         self.edition

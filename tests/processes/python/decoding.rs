@@ -17,7 +17,7 @@ use serde_json::Value;
 use self::s3_server::S3Server;
 
 const NUMBERS_SPEC: &str = "name = 'train'
-python = { script = 'train.py', edition = 2, decode = true }
+python = { script = 'train.py', decode = true }
 data = { format = 'raw', train = 'data/train-*.tar', test = 'data/test-*.tar', on_broken = 'skip' }
 training = { epochs = 1, global_batch = 16, data_shards = 4 }
 checkpoints = { folder = 'checkpoints' }";

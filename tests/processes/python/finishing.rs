@@ -8,7 +8,7 @@ use harness::Site;
 use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
 
 const SCRIPT: &str = include_str!("finishing_main.py");
-const SPEC: &str = "name = 'train'\n[python]\nscript = 'train.py'\nmain = true\nedition = 2\n\
+const SPEC: &str = "name = 'train'\n[python]\nscript = 'train.py'\nmain = true\n\
                     accept = ['python.sampler']\n\
                     [training]\nepochs = 4\nglobal_batch = 16\ndata_shards = 1\n\
                     best_by = 'loss'\nbest_is = 'lowest'\n\
@@ -148,25 +148,6 @@ with contextlib.redirect_stdout(io.StringIO()) as printed, failure:
     convoy.run('train.toml', workers=1).wait()
 assert '{RETURNED}' in printed.getvalue(), printed.getvalue()"
     ));
-}
-
-#[test]
-#[ignore = "needs more packages"]
-fn long_script_of_edition_1_ends_at_its_trainers_call() {
-    let Some(job) = trainer_job(SCRIPT) else {
-        return;
-    };
-    let text = job.expect(
-        &format!("{RUN} --set python.edition=1 --set python.accept="),
-        0,
-        &[],
-    );
-    assert!(
-        !text.contains(RETURNED) && !job.path("out").exists(),
-        "{text}"
-    );
-    job.expect("finish train-1", 1, &["has no script to finish"]);
-    job.expect("fetch train-1", 0, &["after 8 steps"]);
 }
 
 #[test]

@@ -40,7 +40,7 @@ class Module(pl.LightningModule):
         ]
 
     def train_dataloader(self):
-        return DataLoader(self.splits[0], 16, collate_fn=as_dict)
+        return DataLoader(self.splits[0], 16, shuffle=True, collate_fn=as_dict)
 
     def val_dataloader(self):
         return DataLoader(self.splits[1], 5, collate_fn=as_dict)
@@ -69,9 +69,6 @@ class Module(pl.LightningModule):
         median = torch.cat([output["logits"] for output in self.outputs]).median()
         self.log_dict({"median": median, "clock": 100.0 * self.current_epoch + self.global_step})
         self.outputs.clear()
-
-    def on_train_epoch_end(self):
-        pass
 
     def configure_optimizers(self):
         sgd = torch.optim.SGD(self.parameters(), self.hparams.learning_rate, momentum=0.9)

@@ -87,8 +87,10 @@ def optimizer(model, steps):
     by_epoch = {'scheduler': schedulers.MultiStepLR(nadam, [1, 3]), 'interval': 'epoch'}
     return nadam, [by_epoch, schedulers.ReduceLROnPlateau(nadam, threshold=0.9, patience=0)]";
     let Some(job) = job_with(code) else { return };
-    job.expect("validate train.toml", 0, &["Convoy seeds train.noise"]);
-    job.assert_faults_change_nothing("");
+    let accepted = "--set python.accept=['collectives']";
+    let validate = format!("validate train.toml {accepted}");
+    job.expect(&validate, 0, &["Convoy seeds train.noise"]);
+    job.assert_faults_change_nothing(accepted);
 }
 
 #[test]
@@ -112,17 +114,27 @@ def factor(model, progress):
 }
 
 #[test]
+#[ignore = "starts PyTorch"]
+fn long_late_switch_is_blamed_at_the_next_checkpoint() {
+    if let Some(job) = job_with(LATE_SWITCH) {
+        assert_script_is_blamed(&job, "--workers 1", &["after step 10", "model.gain"]);
+    }
+}
+
+#[test]
 #[ignore = "trains twice"]
-fn long_late_switch_is_blamed_when_the_job_resumes() {
-    let Some(job) = job_with(LATE_SWITCH) else {
-        return;
-    };
+fn long_hidden_switch_is_blamed_when_the_job_resumes() {
+    // No comparison of attributes sees the environment.
+    let code = "
+import os
+def after_step(model, progress):
+    if progress.step == 7:
+        os.environ['GAIN'] = '0.5'
+def factor(model, progress):
+    return float(os.environ.get('GAIN', 1))";
+    let Some(job) = job_with(code) else { return };
     let flags = "--workers 1 --set training.epochs=100";
     job.train(&format!("{flags} --pause-after-epoch 2"));
-    assert!(
-        job.logs()
-            .contains("model.gain changed, but is not saved in checkpoints")
-    );
     assert_script_is_blamed(
         &job,
         &format!("{flags} --resume"),

@@ -1,14 +1,14 @@
-//! Code that means something else with data shards gets a warning, and an early stop says why.
+//! Code that means something else with data shards is refused, and an early stop says why.
 
 use harness::python::ScriptJob;
 
-/// `memory` is filled from the start, and `late` only after the check. All shards count alike.
+/// All shards count alike.
 const COLLECTIVES_AND_QUEUES: &str = "
 from torch.distributed import all_reduce
 plain_model, plain_loss = model, loss
 def model():
     network = plain_model()
-    for name in ['memory', 'late', 'counter']:
+    for name in ['memory', 'counter']:
         network.register_buffer(name, torch.zeros(8))
     return network
 def loss(model, batch, progress):
@@ -17,38 +17,30 @@ def loss(model, batch, progress):
         raise NotImplementedError
     model.memory.copy_(batch[0][0])
     model.counter += 0.1
-    if progress.step > 7:
-        model.late.copy_(batch[0][0])
-        torch.distributed.all_gather([torch.ones(1)], torch.ones(1))
     return plain_loss(model, batch, progress)
 def evaluate(model, batch, progress):
     return {'val_loss': 1 / (1 + progress.epoch)}";
 
-const EARLY_WARNINGS: [&str; 3] = [
-    "warning: all_reduce() in train.py:",
-    "warning: get_world_size() in train.py:",
-    "warning: data shards write different values to the buffer model.memory,",
+const EARLY_CAUSES: [&str; 3] = [
+    "all_reduce() in train.py:",
+    "get_world_size() in train.py:",
+    "data shards write different values to the buffer model.memory,",
 ];
 
 #[test]
-fn run_warns_of_collectives_queues_and_the_ranking_and_says_why_it_stopped() {
+fn run_refuses_collectives_and_queues_unless_accepted_and_says_why_it_stopped() {
     let Some(job) = ScriptJob::tiny(COLLECTIVES_AND_QUEUES) else {
         return;
     };
     let command =
         "run train.toml --workers 1 --set training.patience=2 --set training.best_by=val_loss";
     job.expect(command, 2, &["set training.best_is to"]);
-    let command = &format!("{command} --set training.best_is=highest");
+    let command = format!("{command} --set training.best_is=highest");
+    job.expect(&command, 1, &EARLY_CAUSES);
+    let command = format!("{command} --set python.accept=['collectives','averaged_buffers']");
     let reason = "stopped early: val_loss did not rise for 2 epochs";
-    let others = [
-        "warning: all_gather() in train.py:",
-        "the buffer model.late,",
-        reason,
-    ];
-    let text = job.expect(command, 0, &[&EARLY_WARNINGS[..], &others].concat());
-    assert_eq!(text.matches("all_reduce()").count(), 1, "{text}");
-    assert_eq!(text.matches("to the buffer").count(), 2, "{text}");
-    job.expect("describe train-1", 0, &[reason]);
+    job.expect(&command, 0, &[reason]);
+    job.expect("describe train-2", 0, &[reason]);
 }
 
 #[test]
@@ -60,17 +52,12 @@ fn long_new_reports_collectives_and_queues_unless_there_is_one_shard() {
     let command = "new train.py --out new.toml --set training.patience=2 \
                    --set training.best_by=val_loss --set training.epochs=4 \
                    --set python.ranks=false --workers 2 --set training.global_batch=8";
-    let causes = ["all_reduce() in train.py:", "get_world_size() in train.py:"];
-    let text = job.expect(command, 0, &causes);
+    let text = job.expect(command, 0, &EARLY_CAUSES);
     assert!(text.contains("will refuse new.toml"), "{text}");
-    assert!(text.contains("to the buffer model.memory,"), "{text}");
     assert!(!text.contains("model.counter"), "{text}");
     let command = "run new.toml --workers 1 --set training.data_shards=1";
     let text = job.expect(command, 0, &["epoch 4"]);
-    for phrase in EARLY_WARNINGS
-        .into_iter()
-        .chain(["best_is", "stopped early"])
-    {
+    for phrase in EARLY_CAUSES.into_iter().chain(["best_is", "stopped early"]) {
         assert!(!text.contains(phrase), "{text}");
     }
 }

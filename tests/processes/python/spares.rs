@@ -2,6 +2,7 @@
 
 use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
 
+use super::frameworks::WITHOUT_TRAINER;
 use super::rules::{assert_script_is_blamed, job_with};
 
 #[test]
@@ -66,7 +67,8 @@ Module.training_step = training_step";
     let job = ScriptJob::new(&format!("{}\n{code}\n", include_str!("lightning_hooks.py")));
     if let Some(job) = job.and_then(|job| job.with_packages(EXAMPLE_PACKAGES)) {
         job.train(&format!(
-            "--workers 1 {} --set training.epochs=100 --set checkpoints.every_epochs=100",
+            "--workers 1 {WITHOUT_TRAINER} {} --set training.epochs=100 \
+             --set checkpoints.every_epochs=100",
             job.await_spares(1)
         ));
         job.assert_spares_agreed(1);
@@ -105,7 +107,11 @@ try:
 except FileExistsError:
     is_victim = False";
     let Some(job) = job_with(code) else { return };
-    let flags = format!("--workers 2 {}", job.await_spares(2));
+    // The check at a checkpoint would find the attribute first.
+    let flags = format!(
+        "--workers 2 --set checkpoints.every_epochs=100 {}",
+        job.await_spares(2)
+    );
     assert_script_is_blamed(&job, &flags, &["was a spare until step", "model.gain"]);
 }
 

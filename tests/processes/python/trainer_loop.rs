@@ -7,7 +7,7 @@ use harness::python::{EXAMPLE_PACKAGES, ScriptJob, assert_same_results};
 use serde_json::Value;
 
 const SPEC: &str = "name = 'train'
-python = { script = 'train.py', edition = 2, main = true, form = 'step', accept = ['python.sampler', 'training.global_batch'] }
+python = { script = 'train.py', main = true, form = 'step', accept = ['python.sampler', 'training.global_batch'] }
 training = { epochs = 5, global_batch = 6, data_shards = 3, best_by = 'class_19', best_is = 'lowest' }
 checkpoints = { folder = 'checkpoints', keep_best = 1 }
 ";

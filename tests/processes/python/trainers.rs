@@ -31,10 +31,9 @@ fn hugging_face_script_trains_with_its_own_loss_and_metrics() {
     let Some(job) = hugging_face_job() else {
         return;
     };
-    let summary = job.train(
-        "--workers 1 --set python.main=true --set python.arguments.--output_dir=data/out \
-         --set python.arguments.--eval_strategy=epoch",
-    );
+    let arguments = "--output_dir data/out --eval_strategy epoch --metric_for_best_model loss";
+    write_spec(&job, arguments, &["main = true"]);
+    let summary = job.train("--workers 1");
     assert!(summary["metrics"]["first_logit"].is_f64(), "{summary:#}");
     job.expect("metrics train-1", 0, &["train/brightness"]);
 }

@@ -12,7 +12,6 @@ use convoy_client::{Endpoints, random_u64};
 use convoy_common::config::{AgentConfig, SpotCloud};
 use convoy_common::limits::MAX_LABELS;
 use convoy_common::scheduling::{GPU_LABEL, SANDBOX_LABEL};
-use convoy_common::spec::PythonSpec;
 use convoy_inputs::Store;
 use convoy_process::gpu_processes::DEFAULT_BUSY_MIB;
 use convoy_process::{Spawner, nccl};
@@ -173,7 +172,6 @@ fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v
         allows_chaos: config.allow_chaos,
         // Capabilities that older agents lack.
         accepts_large_messages: true,
-        newest_edition: PythonSpec::NEWEST_EDITION,
         detects_hangs: true,
         cleans: true,
         verifies_copies: true,

@@ -77,7 +77,7 @@ def run(spec: dict[str, Any], result: dict[str, Any], on_gpu: bool) -> int:
     python = spec["python"]
     path = Path(python["script"]).absolute()
     device = torch.device("cuda:0" if on_gpu else "cpu")
-    prepare_process(path, device, python["edition"])
+    prepare_process(path, device)
     module, loader = create_module(path, [str(path), *python.get("arguments", [])], is_main=True)
     # As under `python train.py`, a process that the script spawns then imports it by its path.
     module.__spec__ = None
@@ -109,8 +109,7 @@ def run(spec: dict[str, Any], result: dict[str, Any], on_gpu: bool) -> int:
     return code
 
 
-def prepare_process(path: Path, device: torch.device, edition: int) -> None:
-    Job.edition = edition
+def prepare_process(path: Path, device: torch.device) -> None:
     if pins.COPY:
         # The script runs in its original folder, where reads are redirected to the pinned copy. A
         # module that has been deleted there is found only in the copy.

@@ -10,7 +10,7 @@ use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::{EpochIndex, ShardIndex, StepIndex};
 use convoy_common::limits::{MAX_METRIC_NAME_BYTES, MAX_METRICS};
 use convoy_common::metrics::{ACCURACY, LOSS, NO_LOSS};
-use convoy_common::spec::{BestIs, PythonSpec};
+use convoy_common::spec::BestIs;
 use convoy_data::{BatchRequest, Split, evaluation_requests};
 use convoy_engine::{EngineError, Group};
 use convoy_step::activity;
@@ -52,12 +52,10 @@ impl ScriptEngine {
         }
         // Called only as a check: it fails if the accuracy is not between 0 and 1.
         self.accuracy(&results)?;
-        let mut names = Vec::from_iter(results.into_iter().map(|(name, _)| name));
-        if self.saves_metrics() {
-            names = self
-                .replica
-                .choose_metrics(names, MAX_METRICS, MAX_METRIC_NAME_BYTES)?;
-        }
+        let reported = Vec::from_iter(results.into_iter().map(|(name, _)| name));
+        let mut names =
+            self.replica
+                .choose_metrics(reported, MAX_METRICS, MAX_METRIC_NAME_BYTES)?;
         self.replica.check_monitors(&names)?;
         // Put accuracy first, then loss (`false` sorts first). The other names keep their order.
         names.sort_by_key(|name| (name != ACCURACY, name != LOSS));
@@ -105,7 +103,7 @@ impl ScriptEngine {
             .find(|name| !(1..=MAX_METRIC_NAME_BYTES).contains(&name.len()));
         // Of a Trainer's long names, only those that a scheduler monitors are left. Coordinators
         // shorten them.
-        if let Some(name) = invalid.filter(|_| !self.follows_trainer()) {
+        if let Some(name) = invalid.filter(|_| !self.has_trainer()) {
             let headline =
                 format!("the metric name {name:?} must be 1 to {MAX_METRIC_NAME_BYTES} bytes long");
             return Err(Diagnostic::error(Code::SCRIPT_CONTRACT, headline).hint("rename it"));
@@ -151,18 +149,6 @@ impl ScriptEngine {
     /// Whether the script starts a Trainer itself, and so defines none of Convoy's functions.
     fn has_trainer(&self) -> bool {
         self.spec.python.as_ref().is_some_and(|python| python.main)
-    }
-
-    /// Whether the script has a Trainer whose metrics are accepted as they are.
-    fn follows_trainer(&self) -> bool {
-        let python = self.spec.python.as_ref();
-        python.is_some_and(PythonSpec::follows_trainer)
-    }
-
-    /// Whether the metrics that the coordinators don't record are saved in the job's files.
-    fn saves_metrics(&self) -> bool {
-        let python = self.spec.python.as_ref();
-        python.and_then(PythonSpec::later_edition).is_some()
     }
 
     /// Warns if epochs are ranked by a custom metric for which higher is assumed to be better. The
@@ -224,15 +210,13 @@ impl ScriptEngine {
             }
             samples => (samples, self.merge_results(group)?),
         };
-        if !self.saves_metrics() {
-            self.warn_of_new_metrics(&results);
-        } else if samples > 0 && group.rank.0 < METRICS_WRITERS {
+        if samples > 0 && group.rank.0 < METRICS_WRITERS {
             self.replica.save_metrics(tag.step.0, &results)?;
         }
         let custom = self.metric_names.iter().filter(|name| !is_reserved(name));
         let value = |name: &str| value_of(&results, name).unwrap_or(f64::NAN);
         let mut metrics = Vec::from_iter(custom.map(|name| value(name)));
-        if self.follows_trainer() {
+        if self.has_trainer() {
             metrics.push(value(ACCURACY));
         }
         Ok(EvaluationCounts {
@@ -253,24 +237,13 @@ impl ScriptEngine {
         })
     }
 
-    fn warn_of_new_metrics(&self, results: &NamedValues) {
-        for (name, _) in results {
-            if !self.metric_names.contains(name) {
-                tracing::warn!(
-                    name,
-                    "ignoring a metric that the script did not report for the first validation batch"
-                );
-            }
-        }
-    }
-
     /// Accuracy is stored as a count of correct samples, so it must be between 0 and 1.
     fn accuracy(&self, results: &NamedValues) -> Result<f64, EngineError> {
         match value_of(results, ACCURACY).unwrap_or(0.0) {
             value if value.is_nan() || (0.0..=1.0).contains(&(value as f32)) => Ok(value),
             // Take it for a percentage. This only affects how it is shown: epochs are ranked by the
             // reported value.
-            value if self.follows_trainer() => Ok((value / 100.0).clamp(0.0, 1.0)),
+            value if self.has_trainer() => Ok((value / 100.0).clamp(0.0, 1.0)),
             value => {
                 let headline = format!(
                     "the metric \"accuracy\" is {value}, but must be the fraction of correct \

@@ -52,7 +52,6 @@ struct StoredState {
     evaluations_since_best: u64,
     loss_scale: Option<u64>,
     magnitude_bits: Vec<u32>,
-    /// Only in states of `python.edition` 2 or later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stopped_after: Option<StepIndex>,
 }

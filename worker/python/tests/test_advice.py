@@ -2,13 +2,13 @@
 
 import re
 
-import pytest
 from support.projects import assert_contains
 
 CONVOY_FUNCTION = re.compile(
     r"\b(after_step|model|loss|dataset|collate|evaluate|summarize|step)\(|`progress`"
 )
 CALL_OF_MAIN = 'if __name__ == "__main__":'
+LOSS_FORM_FLAGS = "--lr=0.1 --only-stopper"
 
 
 def write_main(project, script, code, arguments):
@@ -21,7 +21,7 @@ def assert_names_no_function_of_convoy(text):
     assert not CONVOY_FUNCTION.search(text), text
 
 
-def test_long_lightning_script_that_updates_a_teacher_is_sent_to_ranks(lightning, project):
+def test_long_lightning_script_that_updates_a_teacher_is_sent_to_the_step_form(lightning, project):
     code = """
 plain_init, plain_step = Module.__init__, Module.training_step
 def init(self, rate):
@@ -31,33 +31,31 @@ def training_step(self, batch, index):
     self.teacher.weight.data.lerp_(self.layer.weight.data, 0.1)
     return plain_step(self, batch, index)
 Module.__init__, Module.training_step = init, training_step"""
-    error = write_main(project, "lightning_main.py", code, "--lr=0.1").error()
-    assert_contains(error, "training_step() changes model.teacher.weight", "python.ranks = true")
+    error = write_main(project, "lightning_main.py", code, LOSS_FORM_FLAGS).error()
+    assert_contains(error, "training_step() changes weights", 'python.form = "step"')
     assert_names_no_function_of_convoy(error)
-    project.set(python={"ranks": True}).validate()
+    project.set(python={"form": "step"}).validate()
 
 
-@pytest.mark.parametrize("has_ranks", [False, True])
-def test_long_lightning_script_that_counts_is_sent_to_global_step(lightning, project, has_ranks):
+def test_long_lightning_script_that_counts_is_sent_to_global_step(lightning, project):
     code = """
 plain_step = Module.training_step
-def training_step(self, batch, index):
-    self.calls = getattr(self, "calls", 0) + 1
-    return plain_step(self, batch, index) * self.calls
+def training_step(self, batch, _):
+    setattr(self, "calls", getattr(self, "calls", 0) + 1)
+    return plain_step(self, batch, 0) * self.calls
 Module.training_step = training_step"""
-    project.set(python={"ranks": has_ranks})
-    error = write_main(project, "lightning_main.py", code, "--lr=0.1").error()
+    error = write_main(project, "lightning_main.py", code, LOSS_FORM_FLAGS).error()
     assert_contains(error, "model.calls", "self.global_step")
     assert_names_no_function_of_convoy(error)
     cured = code.replace('getattr(self, "calls", 0)', "self.global_step")
-    write_main(project, "lightning_main.py", cured, "--lr=0.1").validate()
+    write_main(project, "lightning_main.py", cured, LOSS_FORM_FLAGS).validate()
 
 
 def test_long_lightning_hook_that_is_not_run_is_not_sent_to_after_step(lightning, project):
     code = "Module.on_train_epoch_end = lambda self: None"
-    warnings = write_main(project, "lightning_main.py", code, "--lr=0.1").warnings()
-    assert_contains(warnings, "are not run: on_train_epoch_end")
-    assert_names_no_function_of_convoy(warnings)
+    error = write_main(project, "lightning_main.py", code, LOSS_FORM_FLAGS).error()
+    assert_contains(error, "Module has on_train_epoch_end()", 'python.form = "step"')
+    assert_names_no_function_of_convoy(error)
 
 
 def test_long_hugging_face_script_gets_the_names_of_its_trainer(transformers, project):
@@ -70,30 +68,3 @@ LoggingTrainer.compute_loss = compute_loss"""
     error = write_main(project, "hugging_face_main.py", code, "--output_dir data/out").error()
     assert_contains(error, "changes model.classifier.bias", "before train()")
     assert_names_no_function_of_convoy(error)
-
-
-def test_long_lightning_script_with_too_many_metrics_is_not_sent_to_summarize(lightning, project):
-    code = """
-Module.validation_step = lambda self, batch, index: self.log_dict(
-    {f"iou_{label}": 0.5 for label in range(20)}
-)"""
-    error = write_main(project, "lightning_main.py", code, "--lr=0.1").error()
-    assert_contains(error, "20 metrics", "log fewer")
-    assert_names_no_function_of_convoy(error)
-
-
-def test_long_warnings_come_once_and_say_whether_the_training_changes(lightning, project):
-    code = """
-import functools
-Module.on_train_epoch_end = lambda self: None
-lightning.Trainer = functools.partial(lightning.Trainer, max_time="00:01:00:00")"""
-    warnings = write_main(project, "lightning_main.py", code, "--lr=0.1").validate()["warnings"]
-    codes = {warning["headline"]: warning["code"] for warning in warnings}
-    assert len(codes) == len(warnings)
-    assert "Timer" not in "".join(codes)
-    for subject, expected in [
-        ("on_train_epoch_end", "changed-training"),
-        ("max_time", "changed-training"),
-        ("Convoy takes over from the Trainer", "ignored-code"),
-    ]:
-        assert {codes[headline] for headline in codes if subject in headline} == {expected}

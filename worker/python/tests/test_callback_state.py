@@ -316,7 +316,7 @@ REFUSED = {
 
 def write(project, *code):
     project.write("hooks.py", *code, "CALLBACKS.append(Callback)")
-    return project.set(python={"form": "step", "edition": 2}, training={"data_shards": 2})
+    return project.set(python={"form": "step"}, training={"data_shards": 2})
 
 
 def with_before(code):
@@ -339,7 +339,7 @@ def assert_new_workers_change_nothing(project):
             group.workers.reverse()
             group.step()
     assert group.digest() == Group(project).train(group.steps).digest()
-    assert group.warnings() == ""
+    assert group.findings() == ""
 
 
 @pytest.mark.parametrize("name", CALLBACKS)
@@ -370,13 +370,13 @@ def test_change_that_cannot_be_saved_is_refused_with_its_place(project, phrase):
 
 def test_long_check_accepts_callbacks_that_keep_times(project):
     assert (
-        write(project, CALLBACKS["variables"], "CALLBACKS.append(Callback)", TIMER).warnings() == ""
+        write(project, CALLBACKS["variables"], "CALLBACKS.append(Callback)", TIMER).findings() == ""
     )
 
 
 def test_long_check_ignores_the_locks_of_a_metric_of_evaluate(project):
     metric = "accuracy = type('Metric', (), {'__module__': 'evaluate.module', 'locks': 0})()"
-    assert write(project, metric, with_before("accuracy.locks += 1")).warnings() == ""
+    assert write(project, metric, with_before("accuracy.locks += 1")).findings() == ""
 
 
 def test_long_check_finds_a_log_that_a_new_rank_would_lack(project):
@@ -450,11 +450,8 @@ def test_state_imports_no_other_package_and_calls_no_function(tmp_path, monkeypa
     assert "unrelated" not in sys.modules
 
 
-def test_long_own_step_may_add_a_parameter_group_from_edition_2_on(project):
-    project.linear(ADDED_GROUP)
-    with pytest.raises(ScriptFailed, match="changes the size or type of sgd"):
-        Group(project).train(3)
-    assert_new_workers_change_nothing(project.set(python={"edition": 2}))
+def test_long_own_step_may_add_a_parameter_group(project):
+    assert_new_workers_change_nothing(project.linear(ADDED_GROUP))
 
 
 def test_added_group_of_an_optimizer_with_separate_inner_groups_is_refused(project):
@@ -465,7 +462,7 @@ def setup(device):
     state['sgd'].inner = torch.optim.SGD(state['model'].module[1].parameters(), 0.1)
     return state"""
     with pytest.raises(ScriptFailed, match="does not share them with its inner optimizers"):
-        Group(project.linear(ADDED_GROUP, code).set(python={"edition": 2})).train(3)
+        Group(project.linear(ADDED_GROUP, code)).train(3)
 
 
 def fork_of(project, monkeypatch, **changes):
@@ -539,7 +536,7 @@ class Callback(Hook):
 
 def test_loader_that_reads_the_rank_during_the_import_gets_no_warning(project):
     write(project, "next(iter(torch.utils.data.DataLoader(points)))", "Callback = Hook")
-    assert Group(project).warnings() == ""
+    assert Group(project).findings() == ""
 
 
 def test_checkpoint_keeps_the_names_of_the_model_and_loads_without_ranks(project):
@@ -547,7 +544,6 @@ def test_checkpoint_keeps_the_names_of_the_model_and_loads_without_ranks(project
     packed = Group(write(project, *code)).train(4).workers[0].call("save")
     tensors = unpack(torch.from_numpy(packed))
     Job.script = Path("train.py").absolute()
-    Job.edition = 2
     Rank.world = World(1, torch.device("cpu"), True, Job.script, print)
     Rank.current = Rank(0, [])
     script = import_script()

@@ -40,14 +40,14 @@ def test_buffers_of_rank_one_are_overwritten_only_when_asked(
     group = Group(project.linear(RANK_IN_A_BUFFER.format(options=options))).train(1)
     assert int(Path("data/start-1").read_text()) == at_start
     assert int(Path("data/end-1").read_text()) == after_forward
-    assert group.warnings() == ""
+    assert group.findings() == ""
 
 
 def test_only_options_that_could_change_results_are_refused(project):
     options = (
         "[], None, 0, True, False, bucket_cap_mb=1, mixed_precision=1, new=1, device_mesh=None"
     )
-    project.linear(RANK_IN_A_BUFFER.format(options=options)).set(python={"edition": 2})
+    project.linear(RANK_IN_A_BUFFER.format(options=options))
     (cause,) = json.loads(Group(project).refusal())["causes"]
     assert cause.endswith(
         "ignores mixed_precision, new, positional arguments after broadcast_buffers"

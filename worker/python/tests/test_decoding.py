@@ -31,9 +31,7 @@ def decoding(project, *additions, **data):
     """`tiny.py` with 80 training and 12 test samples in tar shards."""
     splits = {"train": write_shard("train.tar", 80), "test": write_shard("test.tar", 12)}
     project.tiny(DECODE, *additions)
-    return project.set(
-        python={"edition": 2, "decode": True}, data={"format": "raw", **splits, **data}
-    )
+    return project.set(python={"decode": True}, data={"format": "raw", **splits, **data})
 
 
 def test_script_that_decodes_passes_the_check(project):
@@ -128,7 +126,7 @@ def test_generator_of_the_script_is_seeded_for_each_sample(project):
 generator = random.Random()
 def decode(sample):
     return Points(80, generator.random())[int(sample["txt"])]"""
-    assert decoding(project, code).warnings() == ""
+    assert decoding(project, code).findings() == ""
 
 
 def test_random_validation_gets_the_advice_to_define_validation_decode(project):

@@ -84,6 +84,6 @@ def test_broadcast_of_another_type_in_setup_is_reported(project):
         Group(project).train(1)
 
 
-def test_broadcast_that_only_rank_zero_makes_in_setup_gets_a_warning(project):
+def test_broadcast_that_only_rank_zero_makes_in_setup_is_refused(project):
     write_setup(project, "dist.get_rank() or dist.broadcast(torch.ones(1), 0)")
-    assert_contains(Group(project).train(1).warnings(), "fewer broadcasts")
+    assert_contains(Group(project).train(1).refusal(), "fewer broadcasts")

@@ -70,7 +70,7 @@ def contents(folder="run"):
 
 def keeping_the_best(project):
     project.write("hugging_face_callbacks.py").insert_before("def main():", KEEPS_THE_BEST)
-    python = {"main": True, "edition": 2, "form": "step", "arguments": ["{}"]}
+    python = {"main": True, "form": "step", "arguments": ["{}"]}
     return project.set(python=python, training={"epochs": 3, "global_batch": 8, "data_shards": 1})
 
 
@@ -242,7 +242,7 @@ def on_train_batch_end(self, *_):
     open(self.logger.{folder} + "/note.txt", "w").close()
 Module.on_train_batch_end = on_train_batch_end"""
     project.write("lightning_trainer.py", code, "main()")
-    python = {"main": True, "edition": 2, "form": "step"}
+    python = {"main": True, "form": "step"}
     training = {"epochs": 3, "global_batch": 4, "data_shards": 1}
     project.set(python=python, training=training).validate()
     assert not list(logs.rglob("note.txt"))

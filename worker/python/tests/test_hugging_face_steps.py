@@ -31,7 +31,7 @@ def write(project, code="", shards=2, epochs=3, **arguments):
     body = "".join(f"    {line}\n" for line in [*code.splitlines(), "return"])
     project.write("hugging_face_callbacks.py")
     project.insert_before("def main():", f"def customize(options):\n{body}")
-    python = {"main": True, "edition": 2, "form": "step", "arguments": [json.dumps(arguments)]}
+    python = {"main": True, "form": "step", "arguments": [json.dumps(arguments)]}
     training = {"epochs": epochs, "global_batch": 8, "data_shards": shards}
     return project.set(python=python, training=training)
 

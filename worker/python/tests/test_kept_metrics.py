@@ -12,11 +12,7 @@ def evaluate(model, batch):
 
 
 def test_ranking_metric_is_kept_with_as_many_others_as_fit(project):
-    project.tiny(MANY_METRICS).set(python={"edition": 2}, training={"best_by": "class_29"})
+    project.tiny(MANY_METRICS).set(training={"best_by": "class_29"})
     report = project.validate()
     assert report["metrics"] == ["loss", *(f"class_{index}" for index in range(15)), "class_29"]
     assert_contains("\n".join(report["notes"]), "17 of the script's 31 metrics", "evaluations")
-
-
-def test_first_edition_still_rejects_many_metrics(project):
-    assert_contains(project.tiny(MANY_METRICS).error(), "30 metrics, but at most 16")

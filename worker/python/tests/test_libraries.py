@@ -1,6 +1,5 @@
 """Loops with Accelerate or Fabric mean what they do under torchrun, and survive kills."""
 
-import importlib.metadata
 import json
 import os
 import subprocess
@@ -9,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import torch
-from convoy_worker.tensors.packing import to_text, unpack
+from convoy_worker.tensors.packing import unpack
 from support.groups import Group, ScriptFailed, Worker, assert_kills_change_nothing
 from support.projects import assert_contains, read_script
 
@@ -35,30 +34,6 @@ GLOBAL_ACCELERATOR = """
 shared = Accelerator(gradient_accumulation_steps={})
 def new_accelerator(**options):
     return shared"""
-# In released versions, such libraries saw only one process, so scripts added their own DDP.
-OWN_DDP = """
-def setup():
-    model = nn.parallel.DistributedDataParallel(nn.Linear(8, 4))
-    sgd = torch.optim.SGD(model.parameters(), 0.2, momentum=0.5)
-    decay = torch.optim.lr_scheduler.ExponentialLR(sgd, 0.9)
-    {}
-    return dict(model=model, sgd=sgd, decay=decay, backward=backward)
-def step(state, batch, progress):
-    loss = nn.functional.cross_entropy(state['model'](batch[0]), batch[1])
-    state['backward'](loss)
-    state['sgd'].step()
-    state['sgd'].zero_grad()
-    state['decay'].step()
-    from convoy_worker.distributed.rank import Rank
-    assert len(Rank.current.averages) == 1
-    assert state['sgd'].param_groups[0]['lr'] > 0.199 * 0.9 ** (progress.step + 1)
-    return loss"""
-ONE_PROCESS = {
-    "accelerate": "accelerator = Accelerator(); backward = accelerator.backward; "
-    "model, sgd, decay = accelerator.prepare(model, sgd, decay)",
-    "fabric": "fabric = Fabric(accelerator='cpu', devices=1); backward = fabric.backward; "
-    "model, sgd = fabric.setup(model, sgd)",
-}
 
 
 @pytest.fixture(scope="session")
@@ -70,7 +45,7 @@ def accelerate():
 
 
 def write(project, library, *additions, **parameters):
-    python = {"form": "step", "edition": 2, "parameters": parameters}
+    python = {"form": "step", "parameters": parameters}
     training = {"data_shards": 2, "global_batch": 8}
     return project.write(f"{library}_loop.py", *additions).set(python=python, training=training)
 
@@ -99,7 +74,7 @@ def assert_new_worker_continues(project):
 
 
 def test_accumulation_with_accelerate_passes_the_checks(project, accelerate):
-    assert write(project, "accelerate", accumulated=2).warnings() == ""
+    assert write(project, "accelerate", accumulated=2).findings() == ""
 
 
 def test_accumulation_with_accelerate_continues_on_a_new_worker(project, accelerate):
@@ -139,7 +114,7 @@ def step(state, batch, progress):
 
 def test_long_fabric_keeps_its_default_dtype_to_one_rank(project, lightning):
     write(project, "fabric", precision="64-true")
-    assert project.warnings() == ""
+    assert project.findings() == ""
     assert Group(project).train(3).digest() == Group(project, workers=2).train(3).digest()
 
 
@@ -167,7 +142,7 @@ def evaluate(state, batch):
     labels = state['accelerator'].gather_for_metrics(batch[1])
     assert labels.equal(batch[1])
     return {'label': labels.float().mean()}"""
-    assert write(project, "accelerate", code).warnings() == ""
+    assert write(project, "accelerate", code).findings() == ""
 
 
 def test_prepared_loader_in_the_state_is_refused_by_name(project, accelerate):
@@ -195,29 +170,6 @@ def test_fork_gives_its_learning_rate_to_a_prepared_scheduler(project, accelerat
     fork.train(1)
     # A prepared scheduler advances once for each of the two ranks.
     assert float(Path("data/rate").read_text()) == pytest.approx(0.5 * 0.98**6)
-
-
-OLD_ACCELERATE = pytest.mark.skipif(
-    importlib.metadata.version("accelerate").startswith("1.5."),
-    reason="this Accelerate finds all ranks by itself",
-)
-
-
-@pytest.mark.parametrize("library", [pytest.param("accelerate", marks=OLD_ACCELERATE), "fabric"])
-def test_long_library_keeps_its_one_process_in_edition_1(project, accelerate, lightning, library):
-    write(project, library, OWN_DDP.format(ONE_PROCESS[library])).set(python={"edition": 1})
-    assert_contains(Group(project).train(2).warnings(), "sees one process", "python.edition = 2")
-
-
-def test_global_accelerator_that_accumulates_gets_a_warning_in_edition_1(project, accelerate):
-    write(project, "accelerate", GLOBAL_ACCELERATOR.format(2)).set(python={"edition": 1})
-    assert_contains(Group(project).warnings(), "count of accumulated steps can't be saved")
-
-
-def test_prepared_scheduler_is_stored_as_by_released_workers_in_edition_1(project, accelerate):
-    write(project, "accelerate").set(python={"edition": 1})
-    tensors = unpack(torch.from_numpy(Group(project).workers[0].call("save")))
-    assert "decay.scheduler" not in to_text(tensors["state.shared.state.json"])
 
 
 def test_accelerate_updates_at_the_end_of_each_pass_and_has_one_local_main(project, accelerate):

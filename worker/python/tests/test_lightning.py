@@ -24,6 +24,7 @@ REFUSED = {
 
 def test_long_parts_that_are_not_run_are_listed(project):
     code = """
+Module.on_train_epoch_end = lambda self: None
 Module.configure_callbacks = lambda self: pl.callbacks.EarlyStopping('val_loss')
 weighted = torch.utils.data.WeightedRandomSampler([1] * 16, 16)
 Module.train_dataloader = lambda self: DataLoader(
@@ -34,9 +35,9 @@ Module.training_step = lambda self, batch, index: self.all_gather(plain_step(sel
 if __name__ == '__main__':
     Module(learning_rate=0.1)"""
     assert_contains(
-        project.write("lightning_hooks.py", code).warnings(),
+        project.write("lightning_hooks.py", code).refusal(),
         "all_gather() in train.py:",
-        "EarlyStopping",
+        "configure_callbacks",
         "WeightedRandomSampler",
         "Module(learning_rate=0.1)",
         "gradient_clip_val=0.5 (use python.clip_norm)",
@@ -66,13 +67,8 @@ Module.training_step = lambda self, *inputs: plain_step(self, *inputs)"""
 
 def test_long_devices_of_the_trainer_multiply_its_batch_and_need_not_exist(project):
     project.write("lightning_main.py").set(python={"arguments": ["--lr=0.1", "--gpus=2"]})
-    chosen = project.set(training={"data_shards": 1}).choose(*BATCH_KEYS)
-    assert chosen == dict(zip(BATCH_KEYS, [True, 12, 4], strict=True))
-    assert_contains(
-        project.set(training={"global_batch": 24}).warnings(),
-        "global_rank, which is always 0",
-        "validation batches have up to 6 samples",
-    )
+    chosen = project.set(python={"form": "step"}, training={"data_shards": 1}).choose(*BATCH_KEYS)
+    assert chosen == dict(zip(BATCH_KEYS, [True, 12, 2], strict=True))
 
 
 def test_long_module_with_manual_optimization_continues_in_a_fresh_process(project):
@@ -90,7 +86,7 @@ def main(config):
 if __name__ == '__main__':
     main()"""
     project.write("lightning_hooks.py", main)
-    project.set(python={"main": True, "arguments": ["+epochs=7"]})
+    project.set(python={"main": True, "form": "step", "arguments": ["+epochs=7"]})
     assert project.choose("training.epochs") == {"training.epochs": 7}
     assert not Path("outputs").exists()
 
@@ -99,6 +95,7 @@ def test_long_compiled_module_with_a_batch_sampler_keeps_its_global_batch(projec
     script = read_script("lightning_main.py")
     for old, new in [
         ("import torch\n", "import omegaconf, torch\n"),
+        ("self.global_rank == 0", "True"),
         ("options.gpus or 1", "omegaconf.ListConfig([0, 1])"),
         ("fit(module,", "fit(torch.compile(module),"),
         ("3, shuffle=True", "batch_sampler=[[0, 1, 2]] * 8"),
@@ -106,7 +103,8 @@ def test_long_compiled_module_with_a_batch_sampler_keeps_its_global_batch(projec
         assert old in script
         script = script.replace(old, new)
     Path("train.py").write_text(script)
-    project.set(python={"main": True, "arguments": ["--lr=0.1"]}, training={"data_shards": 1})
+    python = {"main": True, "arguments": ["--lr=0.1", "--only-stopper"]}
+    project.set(python=python, training={"data_shards": 1})
     chosen = project.choose("python.sampler", "training.data_shards", "training.global_batch")
     assert chosen == {
         "python.sampler": True,
@@ -142,7 +140,7 @@ subset = torch.utils.data.SubsetRandomSampler(range(16))
 Module.train_dataloader = lambda self: DataLoader(
     self.splits[0], sampler=subset, collate_fn=as_dict, worker_init_fn=print
 )"""
-    assert_contains(project.write("lightning_hooks.py", code).warnings(), "worker_init_fn")
+    assert_contains(project.write("lightning_hooks.py", code).refusal(), "worker_init_fn")
 
 
 @pytest.mark.parametrize(

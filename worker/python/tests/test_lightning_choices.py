@@ -1,4 +1,4 @@
-"""Which form and settings a Lightning script of edition 2 gets, and what it must accept by name."""
+"""Which form and settings a Lightning script gets, and what it must accept by name."""
 
 import json
 
@@ -134,7 +134,7 @@ CHOSEN_KEYS = (
 def load(project, code, form, shards=1):
     """Imports the script as a worker does, which takes less time than a whole check."""
     project.write("lightning_trainer.py", code, "main()")
-    python = {"main": True, "edition": 2, "form": form}
+    python = {"main": True, "form": form}
     project.set(python=python, training={"epochs": 3, "global_batch": 4})
     spec = json.dumps(project.spec)
     return interface.import_script(spec, form == "step", False, None, shards).script
@@ -164,7 +164,7 @@ def configure_optimizers(self):
     plateau = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer)
     return [optimizer], [{"scheduler": plateau, "interval": "step", "monitor": "val_loss"}]
 Module.configure_optimizers = configure_optimizers"""
-    project.write("lightning_trainer.py", code, "main()").set(python={"main": True, "edition": 2})
+    project.write("lightning_trainer.py", code, "main()").set(python={"main": True})
     assert_contains(project.error(), "ReduceLROnPlateau follows a metric", 'python.form = "step"')
 
 
@@ -210,7 +210,7 @@ def test_setting_that_cannot_run_is_refused_by_name(project, name):
 @pytest.mark.parametrize("case", CHECKED)
 def test_long_script_passes_the_check_without_a_change_to_its_training(project, case):
     project.write("lightning_trainer.py", CHECKED[case], "OPTIONS['logger'] = False", "main()")
-    project.set(python={"main": True, "edition": 2, "form": "step"}, training={"data_shards": 1})
+    project.set(python={"main": True, "form": "step"}, training={"data_shards": 1})
     project.choose(*CHOSEN_KEYS)
     report = project.validate()
     assert report["metrics"]
@@ -219,7 +219,6 @@ def test_long_script_passes_the_check_without_a_change_to_its_training(project, 
 
 def test_hook_of_a_module_without_a_trainer_is_refused_by_name(project):
     project.write("lightning_trainer.py", "Module.on_train_epoch_end = lambda self: None")
-    project.set(python={"edition": 2})
     script = interface.import_script(json.dumps(project.spec), False, False, None, 4).script
     script.functions["dataset"]()
     assert {"on_train_epoch_end", "unshuffled_data"} <= script.refusals.found.keys()
@@ -273,7 +272,6 @@ def test_split_of_the_trainers_batch_is_refused(project):
 
 def test_trainer_that_is_not_run_is_refused(project):
     project.write("lightning_trainer.py", "def unused(): pl.Trainer(max_epochs=9, logger=False)")
-    project.set(python={"edition": 2})
     script = interface.import_script(json.dumps(project.spec), False, False, 2, 4).script
     changes = " ".join(script.refusals.found["trainer"])
     assert_contains(changes, "max_epochs=9")
@@ -300,15 +298,6 @@ ARGUMENTS["train_dataloaders"] = DataLoader(torch.utils.data.Subset(samples(20, 
     script = load(project, code, "step", shards=4)
     assert len(script.functions["dataset"]()) == 20
     assert "get_rank" not in " ".join(script.warning_log.new_lines())
-
-
-def test_callbacks_and_limits_are_refused_if_the_spec_supplies_the_data(project):
-    code = "OPTIONS.update(callbacks=[Average()], gradient_clip_val=0.5)"
-    project.write("lightning_trainer.py", code, "main()")
-    project.set(python={"main": True, "edition": 2})
-    script = interface.import_script(json.dumps(project.spec), False, False, 2, 1).script
-    assert_contains(" ".join(script.refusals.found["data"]), "the callback Average")
-    assert {"python.clip_norm", "training.epochs"} <= script.refusals.found.keys()
 
 
 def test_monitored_name_that_is_too_long_for_a_spec_gets_a_clear_error(project):

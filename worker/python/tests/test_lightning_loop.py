@@ -1,4 +1,4 @@
-"""A Lightning script of edition 2 in the "step" form trains as its own Trainer does."""
+"""A Lightning script in the "step" form trains as its own Trainer does."""
 
 import runpy
 from pathlib import Path
@@ -129,7 +129,7 @@ def write(project, code, shards=1, accumulation=1, **training):
     options = f"OPTIONS['accumulate_grad_batches'] = {accumulation}"
     project.write("lightning_trainer.py", code, options, "main()")
     training = {"epochs": 3, "global_batch": 4 * accumulation, "data_shards": shards} | training
-    return project.set(python={"main": True, "edition": 2, "form": "step"}, training=training)
+    return project.set(python={"main": True, "form": "step"}, training=training)
 
 
 def run_own_trainer():

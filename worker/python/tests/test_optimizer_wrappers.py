@@ -73,7 +73,7 @@ def test_loss_form_accepts_a_wrapper_that_forwards_its_step(project):
     code = """
 def optimizer(model, steps):
     return Delegating(torch.optim.Adam(model.parameters()))"""
-    assert project.tiny(WRAPPERS, code).warnings() == ""
+    assert project.tiny(WRAPPERS, code).findings() == ""
 
 
 @pytest.mark.parametrize("kind", KINDS)

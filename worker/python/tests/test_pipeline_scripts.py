@@ -66,7 +66,6 @@ class Endless(torch.utils.data.IterableDataset):
 
 def choose(project, *keys):
     """Like `convoy new`, which also writes the format."""
-    project.set(python={"edition": 2})
     open_keys = {*DATA_KEYS, *keys}
     while needed := project.validate(open_keys)["needed_keys"]:
         open_keys -= needed.keys()
@@ -82,7 +81,7 @@ def load(project, counts=(SAMPLES,), test_samples=12, shards=1, **data):
     files = {"train": absolute("data/train-{0..3}.tar"), "test": absolute("data/test-0.tar")}
     if not test_samples:
         del files["test"]
-    project.set(python={"edition": 2, "decode": True}, data={"format": "raw", **files, **data})
+    project.set(python={"decode": True}, data={"format": "raw", **files, **data})
     has_ranks = project.spec["python"].get("form") == "step"
     samples = (list(counts), test_samples)
     return interface.import_script(
@@ -169,7 +168,7 @@ def test_secret_is_found_in_any_part_of_a_url(url):
 @pytest.mark.usefixtures("wds")
 def test_url_with_a_secret_is_not_written_but_may_be_named_by_the_user(project):
     url = "http://me:hunter2@localhost:1/a.tar"
-    with_urls(project, url).set(python={"edition": 2})
+    with_urls(project, url)
     with pytest.raises(CheckFailed) as failure:
         project.validate(DATA_KEYS)
     error = str(failure.value)

@@ -99,7 +99,7 @@ def test_long_kills_change_no_bit(project, name):
 
 @pytest.mark.parametrize("name", ["fused", "qlora"])
 def test_loss_form_passes_the_check_without_warnings(project, name):
-    assert project.tiny(NETWORKS[name], LOSS_FORM).warnings() == ""
+    assert project.tiny(NETWORKS[name], LOSS_FORM).findings() == ""
 
 
 def test_ranks_keep_4_bit_layers_from_repacking_their_weights(project):
@@ -113,7 +113,7 @@ def factor(state, batch, progress):
 def test_loss_form_needs_ranks_for_quantizers_that_resize_their_buffers(project):
     project.tiny(UNFUSED, LOSS_FORM)
     assert_contains(project.error(), "1.weight_fake_quant.scale", "set python.ranks = true")
-    assert project.set(python={"ranks": True}).warnings() == ""
+    assert project.set(python={"ranks": True}).findings() == ""
 
 
 def test_quantizers_may_be_disabled_at_first(project):
@@ -128,7 +128,7 @@ disabled_network = network
 def network():
     layers = disabled_network().apply(quantization.disable_observer)
     return layers.apply(quantization.disable_fake_quant)"""
-    assert project.linear(FUSED, STEP_FORM, code).warnings() == ""
+    assert project.linear(FUSED, STEP_FORM, code).findings() == ""
 
 
 def test_sizing_the_quantizers_in_advance_changes_no_result():

@@ -72,7 +72,7 @@ def test_wrong_collective_fails_the_step_with_its_line(project, phrase):
     assert_contains(str(failure.value), phrase, "train.py:")
 
 
-def test_rank_and_optimizer_outside_the_state_get_warnings(project):
+def test_rank_and_optimizer_outside_the_state_are_refused(project):
     code = """
 import os
 RANK = int(os.environ['RANK'])
@@ -86,8 +86,8 @@ def step(state, batch, progress):
     losses = plain_step(state, batch, progress)
     state['update']()
     return losses"""
-    warnings = Group(project.linear(code)).train(2).warnings()
-    assert_contains(warnings, "train.RANK is 0 for all ranks", "the Adam in train.py:")
+    refusal = Group(project.linear(code)).train(2).refusal()
+    assert_contains(refusal, "train.RANK is 0 for all ranks", "the Adam in train.py:")
 
 
 @pytest.mark.skipif(not hasattr(torch.jit, "script"), reason="this torch has no TorchScript")
@@ -99,7 +99,7 @@ def mixture(values):
     return (share * values.cos() + (1 - share) * values.tanh()).pow(2).sum()
 def factor(state, batch, progress):
     return mixture(state['model'].module[0].weight)"""
-    assert project.linear(code).warnings() == ""
+    assert project.linear(code).findings() == ""
 
 
 def test_memory_is_measured_if_autograd_saves_a_tensor_without_storage(project):
@@ -133,5 +133,5 @@ def step(state, batch, progress):
 
 
 def test_rank_that_is_read_during_the_import_is_refused(project):
-    project.linear("first = dist.get_rank() * 10").set(python={"edition": 2})
+    project.linear("first = dist.get_rank() * 10")
     assert_contains(Group(project).refusal(), "get_rank() in train.py", "0 for all ranks")

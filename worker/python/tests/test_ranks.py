@@ -91,7 +91,7 @@ def factor(state, batch, progress):
     if progress.epoch == 1:
         state['model'].module.gain = 2
     return getattr(state['model'].module, 'gain', 1)"""
-    project.linear(code).set(python={"edition": 2}, training={"data_shards": 1})
+    project.linear(code).set(training={"data_shards": 1})
     worker = Worker(project.spec, None)
     worker.replica.train_without_peers()
     checks = interface.create_checks(worker.replica)

@@ -20,17 +20,11 @@ script.refuse_unless_accepted("limit", "all batches are used")
 def test_check_reports_the_features_that_are_not_accepted(project):
     # The check may not reach the step in which a hook changes the data.
     accept = ["limit", "typo", "changed_data"]
-    project.tiny(REFUSES).set(python={"edition": 2, "accept": accept})
+    project.tiny(REFUSES).set(python={"accept": accept})
     report = project.validate()
     assert report["refusal"]["causes"] == ["fsdp is not used"]
     assert_contains(report["refusal"]["hints"][0], '"typo", "changed_data", "strategy"]')
     assert_contains(str(report["warnings"]), 'python.accept lists ["typo"]')
-
-
-def test_first_edition_only_warns(project):
-    report = project.tiny(REFUSES).validate()
-    assert "refusal" not in report
-    assert_contains(str(report["warnings"]), "fsdp is not used", "all batches are used")
 
 
 def test_worker_refuses_a_feature_that_shows_only_in_training():
@@ -42,7 +36,7 @@ def test_worker_refuses_a_feature_that_shows_only_in_training():
 
 
 def refusal_of(project):
-    return str(project.set(python={"edition": 2}).validate().get("refusal"))
+    return str(project.validate().get("refusal"))
 
 
 QUEUE = """
@@ -81,13 +75,13 @@ def step(state, batch, progress):
     adam.step()
     adam.step()
     return losses"""
-    group = Group(project.linear(code).set(python={"edition": 2})).train(2)
+    group = Group(project.linear(code)).train(2)
     assert ("the Adam in train.py:" in group.refusal()) == is_kept
     assert "Adam" not in group.warnings()
 
 
 def test_accepted_mean_of_buffers_needs_no_ranks_and_is_noted(project):
-    project.tiny(QUEUE).set(python={"edition": 2, "accept": ["averaged_buffers"]})
+    project.tiny(QUEUE).set(python={"accept": ["averaged_buffers"]})
     report = project.validate(["python.ranks"])
     assert not report.get("needed_keys")
     assert_contains(str(report["notes"]), "accepted: data shards write different values")
@@ -137,7 +131,7 @@ def test_helper_with_a_name_like_that_of_a_function_is_not_refused(project):
 
 def test_buffer_that_training_adds_is_refused(project):
     code = "def after_step(model, progress):\n    model.register_buffer('late', torch.ones(1))"
-    spec = json.dumps(project.tiny(code).set(python={"edition": 2}).spec)
+    spec = json.dumps(project.tiny(code).spec)
     replica = interface.import_script(spec, False, False, None, 4)
     replica.build(5, 20, 0, None)
     replica.enforce_refusals()

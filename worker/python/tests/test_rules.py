@@ -121,7 +121,7 @@ def optimizer(model, steps):
     ],
     ids=["large", "partly infinite", "infinite", "stays large"],
 )
-def test_buffer_whose_mean_would_be_wrong_gets_a_warning(project, start, update, is_named):
+def test_buffer_whose_mean_would_be_wrong_is_refused(project, start, update, is_named):
     code = f"""
 def model():
     network = Network(0.2)
@@ -130,8 +130,8 @@ def model():
 def factor(model, progress):
     model.lowest{update}
     return 1"""
-    warnings = project.tiny(SCALED_LOSS, code).warnings()
-    assert ("model.lowest starts" in warnings) == is_named
+    refusal = project.tiny(SCALED_LOSS, code).refusal()
+    assert ("model.lowest starts" in refusal) == is_named
 
 
 @pytest.mark.skipif(not hasattr(torch.jit, "script"), reason="this torch has no TorchScript")
@@ -147,7 +147,7 @@ def model():
     network = Network(0.2)
     network.layers[1] = torch.jit.script(network.layers[1])
     return network"""
-    assert project.tiny(SCALED_LOSS, code).warnings() == ""
+    assert project.tiny(SCALED_LOSS, code).findings() == ""
 
 
 def test_released_script_may_use_the_names_of_the_newer_functions(project):
@@ -203,7 +203,7 @@ def test_batch_size_that_a_script_states_is_that_of_each_data_shard(
     assert project.validate()["stated_batch"] == batch
 
 
-def test_every_collective_of_the_installed_torch_gets_a_warning(project):
+def test_every_collective_of_the_installed_torch_is_refused(project):
     code = """
 plain_loss = loss
 def loss(model, batch, progress):
@@ -211,10 +211,10 @@ def loss(model, batch, progress):
     gather = getattr(dist, 'all_gather_single', dist.all_gather_into_tensor)
     gather(torch.ones(1), torch.ones(1))
     return plain_loss(model, batch, progress)"""
-    assert_contains(project.tiny(code).warnings(), "() in train.py:", "sees only one of the 4")
+    assert_contains(project.tiny(code).refusal(), "() in train.py:", "sees only one of the 4")
 
 
-def test_long_collective_in_compiled_code_gets_its_warning_and_breaks_no_graph(project):
+def test_long_collective_in_compiled_code_is_refused_and_breaks_no_graph(project):
     code = """
 plain_loss = loss
 @torch.compile(backend='eager', fullgraph=True)
@@ -223,7 +223,7 @@ def total(value):
     return value / torch.distributed.get_world_size()
 def loss(model, batch, progress):
     return plain_loss(model, batch, progress) * total(torch.ones(()))"""
-    assert_contains(project.tiny(code).warnings(), "all_reduce() in train.py:")
+    assert_contains(project.tiny(code).refusal(), "all_reduce() in train.py:")
 
 
 def test_long_culprit_is_named_in_a_module_whose_name_begins_with_dataset(project):
@@ -257,5 +257,5 @@ def loss(model, batch, progress):
     scores, labels = model(batch[0]), batch[1]
     return {loss}"""
     Path("train.py").write_text(code)
-    report = project.set(python={"edition": 2}).validate()
+    report = project.validate()
     assert ("summed_loss" in report.get("names_to_accept", [])) == is_refused

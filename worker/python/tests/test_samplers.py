@@ -51,8 +51,8 @@ def test_sampler_that_is_seeded_from_its_rank_draws_for_each(project, case):
     group = group_with(project, SEEDED_FROM_THE_RANK[case])
     assert len({tuple(shard) for shard in group.draws()}) == 16
     assert group.draws(1) != group.draws(0)
-    for warning in ["the same samples", "repeats the same"]:
-        assert warning not in group.warnings()
+    for phrase in ["the same samples", "repeats the same"]:
+        assert phrase not in group.findings()
 
 
 def test_pairs_of_ranks_that_share_a_seed_draw_the_same_samples(project):
@@ -61,14 +61,14 @@ def test_pairs_of_ranks_that_share_a_seed_draw_the_same_samples(project):
     assert [step.index(shard) for shard in step] == [0, 0, 2, 2]
 
 
-def test_ranks_that_draw_the_same_samples_get_a_warning(project):
+def test_ranks_that_draw_the_same_samples_are_refused(project):
     code = """
 del validation_dataset
 dataset = lambda: {(index, rank): (torch.ones(8), 0) for index in range(20) for rank in range(4)}
 def sampler(dataset):
     return [(index, dist.get_rank()) for index in torch.randperm(20).tolist()]"""
-    warnings = group_with(project, code).train(1).warnings()
-    assert_contains(warnings, "gives ranks 0 and 1 the same samples")
+    refusal = group_with(project, code).train(1).refusal()
+    assert_contains(refusal, "gives ranks 0 and 1 the same samples")
 
 
 def test_endless_sampler_with_a_fixed_seed_is_refused(project):

@@ -104,7 +104,7 @@ def test_wrong_option_is_named(project, option):
 
 def test_plateau_that_counts_steps_advances_at_the_nearest_evaluation(project):
     options = "{'scheduler': schedulers.ReduceLROnPlateau(sgd), 'interval': 'step', 'frequency': 9}"
-    assert_contains(with_options(project, options).warnings(), "every 10 steps instead of every 9")
+    assert_contains(with_options(project, options).refusal(), "every 10 steps instead of every 9")
 
 
 def test_monitor_of_another_scheduler_gets_a_warning(project):
@@ -118,8 +118,8 @@ def test_long_timm_scheduler_is_told_lightning_epochs_in_a_job_of_steps(project)
     script = read_script("lightning_main.py").replace("def main():", TIMM_SCHEDULER)
     Path("train.py").write_text(script)
     project.set(
-        python={"main": True, "ranks": True, "arguments": ["--lr=0.1", "--max-steps=10"]},
-        training={"steps": 10, "global_batch": 6, "data_shards": 2},
+        python={"main": True, "form": "step", "arguments": ["--lr=0.1", "--max-steps=10"]},
+        training={"steps": 10, "global_batch": 6, "data_shards": 1},
     )
     group = Group(project).train(3)
     with pytest.raises(ScriptFailed, match="told epoch 1"):

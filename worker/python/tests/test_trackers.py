@@ -65,7 +65,7 @@ def local_trackers(project, monkeypatch):
 
 
 def assert_only_the_job_has_the_logs(project):
-    project.set(python={"main": True, "edition": 2, "form": "step"})
+    project.set(python={"main": True, "form": "step"})
     assert {"direct", "of_run"} <= set(Group(project).train(1).logged_values())
     assert Path("data/files/images/step-00000001/sample.png").exists()
     assert not [*Path().rglob("*.wandb"), *Path("runs").glob("*/*/meta.yaml")]
@@ -108,7 +108,7 @@ OPTIONS["logger"] = pl.pytorch.loggers.CSVLogger("data/logs")
 OPTIONS["callbacks"] += [callbacks.LambdaCallback(on_train_start=note, on_train_batch_end=note)]
 main()"""
     project.write("lightning_trainer.py", code)
-    project.set(python={"main": True, "edition": 2, "form": "step"})
+    project.set(python={"main": True, "form": "step"})
     group = Group(project.set(training={"epochs": 3, "global_batch": 4, "data_shards": 2}))
     assert "tracker_uploads" not in group.refusal()
     assert "tracker_uploads" in group.train(1).refusal()

@@ -129,13 +129,13 @@ def assert_nothing_is_unsaved(project):
 def write_hugging_face(project):
     project.write("hugging_face_callbacks.py").insert_before("def main():", HUGGING_FACE)
     training = {"epochs": 3, "global_batch": 8, "data_shards": 2}
-    return project.set(python={"main": True, "edition": 2, "form": "step"}, training=training)
+    return project.set(python={"main": True, "form": "step"}, training=training)
 
 
 def write_lightning(project):
     training = {"epochs": 4, "global_batch": 4, "data_shards": 2}
     project.write("lightning_trainer.py", LIGHTNING)
-    return project.set(python={"main": True, "edition": 2, "form": "step"}, training=training)
+    return project.set(python={"main": True, "form": "step"}, training=training)
 
 
 def test_long_kills_around_changes_of_a_lightning_module_change_nothing(project, lightning):

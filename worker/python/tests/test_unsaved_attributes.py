@@ -1,6 +1,4 @@
-"""Without ranks, results must not depend on attributes that steps change. A new spec is refused for
-that, and one of edition 1 gets a warning.
-"""
+"""Without ranks, results must not depend on attributes that steps change."""
 
 import json
 
@@ -139,8 +137,8 @@ optimizer = lambda model, steps: ScheduleFree(model.parameters())"""
 class Worker:
     """Runs the steps without their updates, and the check of a checkpoint after each epoch."""
 
-    def __init__(self, project, code, edition):
-        project.tiny(SCRIPT, code).set(python={"edition": edition})
+    def __init__(self, project, code):
+        project.tiny(SCRIPT, code)
         self.replica = interface.import_script(json.dumps(project.spec), False, False, None, 4)
         self.replica.build(STEPS_PER_EPOCH, 4 * STEPS_PER_EPOCH, 0, None)
         self.checks = interface.create_checks(self.replica)
@@ -164,19 +162,11 @@ class Worker:
             self.train(3)
         return str(failure.value)
 
-    def warnings(self):
-        return "\n".join(self.checks.new_warnings())
-
 
 @pytest.mark.parametrize("name", READ_BY_EVALUATE)
 def test_evaluation_that_reads_what_steps_set_is_refused(project, name):
-    error = Worker(project, READ_BY_EVALUATE[name], edition=2).error()
+    error = Worker(project, READ_BY_EVALUATE[name]).error()
     assert_contains(error, "The affected metrics are score", name, "in evaluate() too")
-
-
-def test_evaluation_that_reads_what_steps_set_gets_one_warning_in_edition_1(project):
-    warnings = Worker(project, READ_BY_EVALUATE["model.gain"], edition=1).train(3).warnings()
-    assert warnings.count("The affected metrics are score") == 1
 
 
 def test_evaluation_that_fails_without_an_attribute_from_steps_is_refused(project):
@@ -184,25 +174,19 @@ def test_evaluation_that_fails_without_an_attribute_from_steps_is_refused(projec
 def after_step(model, progress):
     model.threshold = 0.5
 score = lambda model: model.threshold"""
-    error = Worker(project, code, edition=2).error()
+    error = Worker(project, code).error()
     assert_contains(error, "evaluate() would fail on a new worker", "model.threshold")
 
 
 @pytest.mark.parametrize("name", READ_BY_LOSS)
 def test_loss_that_reads_an_unsaved_value_in_the_third_epoch_is_refused(project, name):
-    worker = Worker(project, READ_BY_LOSS[name], edition=2).train(2)
+    worker = Worker(project, READ_BY_LOSS[name]).train(2)
     assert_contains(worker.error(), "the gradients of loss() differ", "after step 15", name)
-
-
-@pytest.mark.parametrize("name", ["model.gain", "train.gains"])
-def test_loss_that_reads_an_unsaved_value_gets_a_warning_in_edition_1(project, name):
-    warnings = Worker(project, READ_BY_LOSS[name], edition=1).train(3).warnings()
-    assert_contains(warnings, f"{name} changed, but is not saved")
 
 
 @pytest.mark.parametrize("case", HARMLESS)
 def test_values_that_results_do_not_depend_on_may_change(project, case):
-    Worker(project, HARMLESS[case], edition=2).train(3)
+    Worker(project, HARMLESS[case]).train(3)
 
 
 def test_check_accepts_a_model_that_rejects_entries_of_its_own_state_dict(project):
@@ -214,7 +198,7 @@ def save_with_constant(model, destination, prefix, keep_vars):
     nn.Module._save_to_state_dict(model, destination, prefix, keep_vars)
     destination[prefix + 'absmax'] = torch.ones(2)
 Network._save_to_state_dict = save_with_constant"""
-    Worker(project, code, edition=2).train(1)
+    Worker(project, code).train(1)
 
 
 def test_check_leaves_the_values_as_training_has_set_them(project):
@@ -224,19 +208,18 @@ def after_step(model, progress):
     history.append(progress.step)
     total.add_(1)
     model.latest = progress.step"""
-    replica = Worker(project, code, edition=2).train(2).replica
+    replica = Worker(project, code).train(2).replica
     script = replica.script.module
     assert (script.history, script.total, replica.model.latest) == (list(range(10)), 10, 9)
 
 
 @pytest.mark.parametrize("has_ranks", [False, True])
-def test_schedule_free_optimizer_is_refused_or_gets_a_warning(project, has_ranks):
+def test_schedule_free_optimizer_is_refused(project, has_ranks):
     project.tiny(SCHEDULE_FREE).set(python={"ranks": has_ranks})
     phrases = ["does not call ScheduleFree.eval()", "define setup() and step()"]
-    assert_contains(project.warnings(), *phrases)
-    assert_contains(project.set(python={"edition": 2}).error(), *phrases)
+    assert_contains(project.error(), *phrases)
 
 
 def test_trial_refuses_an_evaluation_that_reads_what_steps_set(project):
-    project.tiny(SCRIPT, READ_BY_EVALUATE["model.gain"]).set(python={"edition": 2})
+    project.tiny(SCRIPT, READ_BY_EVALUATE["model.gain"])
     assert_contains(project.error(), "The affected metrics are score", "model.gain")

@@ -179,8 +179,8 @@ def step(state, batch, progress):
     return losses"""
 
 
-def write(project, code, edition):
-    return project.linear(SCRIPT, code).set(python={"edition": edition})
+def write(project, code):
+    return project.linear(SCRIPT, code)
 
 
 def error_at_first_use(project):
@@ -202,46 +202,19 @@ ITERATOR_CASES = [
 @pytest.mark.parametrize("case", ITERATOR_CASES)
 def test_iterator_is_refused_in_the_step_that_first_advances_it(project, case):
     name, code = ITERATORS[case]
-    error = error_at_first_use(write(project, code, edition=1))
+    error = error_at_first_use(write(project, code))
     assert_contains(error, f"advances an iterator in the state entry `{name}`", "sampler()")
 
 
 @pytest.mark.parametrize("case", OTHERS)
 def test_other_entry_is_refused_in_the_step_that_first_changes_it(project, case):
     name, code = OTHERS[case]
-    error = error_at_first_use(write(project, code, edition=2))
+    error = error_at_first_use(write(project, code))
     assert_contains(error, f"changes the state entry `{name}`", "state_dict()")
 
 
-def test_change_that_may_be_harmless_gets_a_warning_in_edition_1(project):
-    warnings = Group(write(project, COUNTER, edition=1)).train(FIRST_USE + 2).warnings()
-    assert_contains(warnings, "changes the state entry `entry`")
-
-
-def test_change_that_affects_results_is_refused_in_edition_1(project):
-    code = """
-def make(state):
-    return queue.Queue()
-def factor(state, batch, progress):
-    if progress.step == 5:
-        state['entry'].put(1)
-    return 1 + state['entry'].qsize()"""
-    assert_contains(project.linear(SCRIPT, code).error(), "job's state: state.entry")
-
-
-def test_generator_of_seeded_noise_keeps_working_in_edition_1(project):
-    code = """
-def noise():
-    while True:
-        values = torch.rand(())
-        yield values
-make = lambda _: noise()
-factor = lambda state, batch, progress: next(state['entry'])"""
-    project.linear(SCRIPT, code).validate()
-
-
 def test_logs_caches_and_references_to_saved_entries_may_change(project):
-    assert Group(write(project, HARMLESS, edition=2)).train(FIRST_USE + 2).warnings() == ""
+    assert Group(write(project, HARMLESS)).train(FIRST_USE + 2).findings() == ""
 
 
 def test_long_compiled_function_and_accelerator_may_change(project):
@@ -252,7 +225,7 @@ def make(state):
 def use(entry):
     compiled, accelerator = entry
     accelerator.gather(compiled(torch.ones(2)))"""
-    assert Group(write(project, code, edition=2)).train(FIRST_USE + 2).warnings() == ""
+    assert Group(write(project, code)).train(FIRST_USE + 2).findings() == ""
 
 
 def test_long_cures_for_an_iterator_survive_kills(project):
@@ -271,7 +244,7 @@ make = lambda _: [0.5, 1, 2]
 def factor(state, batch, progress):
     items = state['entry']
     return batch[3].square().mean() * items[progress.step % len(items)]"""
-    assert_kills_change_nothing(write(project, code, edition=2).set(python={"sampler": True}))
+    assert_kills_change_nothing(write(project, code).set(python={"sampler": True}))
 
 
 def test_optimizer_that_is_split_among_ranks_is_refused_with_its_entries(project):

@@ -9,8 +9,6 @@ from collections.abc import Iterator
 from convoy_worker.process.errors import Code
 from support import package
 
-FIRST_EDITION = "only edition 1 warns; later ones refuse this, or run it"
-ACCEPTED_DATA = 'only in edition 1, or after "data" has been accepted'
 ONLY_A_LOG = "it concerns a logged value or an image, and the training is unchanged"
 ONLY_SPEED = "it concerns speed or memory, and the results are the same"
 CONVOY_SEEDS = "the function sets seeds, which Convoy does for each batch"
@@ -25,17 +23,6 @@ REASONS = {
         "diagnostics.checks.new_warnings": "it reports the user's own edit during the job",
         "script.sources.on_import": "the module is the user's; only an edit would go unnoticed",
     },
-    Code.CHANGED_TRAINING: {
-        "frameworks.hugging_face.first_edition.warn_of_unused": FIRST_EDITION,
-        "frameworks.hugging_face.recipe.declare_patience": FIRST_EDITION,
-        "frameworks.lightning.adapter.module": FIRST_EDITION,
-        "frameworks.lightning.hooks.report_hooks_not_run": FIRST_EDITION,
-        "frameworks.lightning.recipe.declare": ACCEPTED_DATA,
-        "frameworks.lightning.recipe.declare_callbacks": ACCEPTED_DATA,
-        "frameworks.recipe.declare_batch": FIRST_EDITION,
-        "ranks.libraries.editions.warn_of_one_process": FIRST_EDITION,
-        "script.refusals.refuse": FIRST_EDITION,
-    },
     Code.FILE_ACCESS: {
         "training.kept_metrics.save": "the job's own record of its metrics is unaffected",
         "training.reports.save_images": ONLY_A_LOG,
@@ -45,7 +32,6 @@ REASONS = {
         "data.pipelines.stream.describe_differences": CONVOY_SEEDS,
         "data.pipelines.stream.install_batching": "the pipeline forms its batches as written",
         "data.pipelines.stream.with_own_function": "the user has written decode() to replace it",
-        "frameworks.hugging_face.first_edition.warn_of_unused": FIRST_EDITION,
         "frameworks.hugging_face.forms.warn_of_ignored_code": "these only log or compile",
         "frameworks.hugging_face.step_form.adapt": "the hook runs, and Convoy keeps the checkpoint",
         "frameworks.lightning.adapter.warn_of_validation_hooks": (
@@ -56,9 +42,7 @@ REASONS = {
         "frameworks.lightning.hooks.uncompiled_module": ONLY_SPEED,
         "frameworks.lightning.loaders.check_worker_init": CONVOY_SEEDS,
         "frameworks.lightning.optimizers.warn_of_keys": "these keys don't change any update",
-        "frameworks.lightning.recipe.declare": ONLY_A_LOG,
         "frameworks.step_log.add_image": ONLY_A_LOG,
-        "script.script.check_trainer": FIRST_EDITION,
         "script.script.note_unused_functions": "report() must not change the training",
         "state.schedules.parse_schedule": LIKE_THE_LIBRARY,
         "tensors.compilation.initialize": ONLY_SPEED,
@@ -96,11 +80,9 @@ REASONS = {
         "diagnostics.checks.new_warnings": (
             'with "bitwise", each checkpoint checks that no result depends on these attributes'
         ),
-        "ranks.libraries.editions.report_unsaved": FIRST_EDITION,
     },
     Code.UNSUPPORTED_FEATURE: {
         "diagnostics.trial.report": "checkpoints have that state, and a strict load says so",
-        "frameworks.hugging_face.first_edition.warn_of_unused": FIRST_EDITION,
     },
     # These have no code, or pass on one that is chosen elsewhere.
     None: {
@@ -111,7 +93,6 @@ REASONS = {
         "frameworks.lightning.finishing.check_first_rate": "the weights are those of the job",
         "frameworks.lightning.finishing.replace_lost_file": "the file's name has its real step",
         "frameworks.lightning.finishing.warn_of_lost_best": "the spec asks to keep no such step",
-        "script.script.refuse_or_warn": FIRST_EDITION,
         "script.script.warn_of": "its callers are listed",
         "script.sources.on_import": "an error with the same text follows",
         "training.replica.warn": "it passes on the warnings of the Rust half",
@@ -142,7 +123,7 @@ def code_of(call: ast.Call) -> Code | None:
 
 
 def test_every_warning_is_listed_with_a_reason():
-    warning = re.compile(r"(.*\.)?(warn|warn_of|warn_instead|warning_log\.add)")
+    warning = re.compile(r"(.*\.)?(warn|warn_of|warning_log\.add)")
     found = {
         (code_of(call), place)
         for place, call in all_calls()

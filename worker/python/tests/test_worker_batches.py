@@ -14,9 +14,7 @@ OPTIONS["logger"] = False"""
 
 def write_lightning(project: Project, form: str, options: str, workers: int) -> None:
     project.write("lightning_trainer.py", LOADER, f"OPTIONS.update({options})", "main()")
-    project.set(
-        python={"main": True, "edition": 2, "form": form}, training={"data_shards": workers}
-    )
+    project.set(python={"main": True, "form": form}, training={"data_shards": workers})
 
 
 def choose(project: Project, *keys: str) -> dict[str, int]:
@@ -79,7 +77,7 @@ def test_check_says_that_each_worker_gets_the_batch_and_refuses_nothing(project)
 def test_long_hugging_face_on_two_workers_has_the_batch_and_length_of_two_devices(project):
     arguments = '{"gradient_accumulation_steps": 1, "eval_strategy": "steps", "eval_steps": 2}'
     project.write("hugging_face_callbacks.py")
-    python = {"main": True, "edition": 2, "form": "step", "arguments": [arguments]}
+    python = {"main": True, "form": "step", "arguments": [arguments]}
     project.set(python=python, training={"data_shards": 2})
     assert choose(project, *BATCH_KEYS) == {"global_batch": 8, "data_shards": 2}
     assert choose(project, *LENGTH_KEYS) == {"steps": 9, "evaluate_every_steps": 2}

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use convoy_common::ids::JobId;
-use convoy_common::spec::{JobSpec, PythonSpec};
+use convoy_common::spec::JobSpec;
 
 pub struct RunEnd {
     pub code: ExitCode,
@@ -30,6 +30,5 @@ impl From<ExitCode> for RunEnd {
 /// Whether the job's script continues after its Trainer's `fit()` or `train()`, in `convoy finish`.
 #[must_use]
 pub fn has_rest_of_script(spec: &JobSpec) -> bool {
-    let python = spec.python.as_ref();
-    python.is_some_and(PythonSpec::follows_trainer)
+    spec.python.as_ref().is_some_and(|python| python.main)
 }

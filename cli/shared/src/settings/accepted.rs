@@ -32,11 +32,6 @@ pub(super) fn accept_keys(settings: &[Setting], document: &mut DocumentMut) {
     let Some(python) = python.and_then(Item::as_table_like_mut) else {
         return;
     };
-    // Edition 1 refuses nothing, and has no `accept`.
-    let edition = python.get("edition").and_then(Item::as_integer);
-    if edition.is_none_or(|edition| edition == 1) {
-        return;
-    }
     for key in settings.iter().map(Setting::key) {
         let is_of_trainer = is_on(python, "main") && TRAINER_KEYS.contains(&key.as_str());
         let is_of_pipeline = is_on(python, "decode") && PIPELINE_KEYS.contains(&key.as_str());
@@ -75,7 +70,7 @@ mod tests {
 
     #[test]
     fn setting_accepts_its_own_difference_from_a_trainer() {
-        let trainer = "edition = 2\nmain = true\n";
+        let trainer = "main = true\n";
         let settings = ["training.epochs=3", "training.seed=1", "training.epochs=4"];
         assert_eq!(accepted(trainer, &settings), ["training.epochs"]);
         let with_list = format!("{trainer}accept = ['strategy']");
@@ -83,7 +78,6 @@ mod tests {
             accepted(&with_list, &settings),
             ["strategy", "training.epochs"]
         );
-        assert!(accepted("edition = 2", &settings).is_empty());
-        assert!(accepted("main = true", &settings).is_empty());
+        assert!(accepted("", &settings).is_empty());
     }
 }

@@ -1,5 +1,5 @@
 //! Chooses the model that `convoy fetch` saves. By default that is the newest checkpoint, but a
-//! Trainer script of edition 2 gets the weights with which its `fit()` or `train()` returns.
+//! Trainer script gets the weights with which its `fit()` or `train()` returns.
 
 use std::fs::File;
 use std::io;

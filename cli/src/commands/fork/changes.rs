@@ -186,7 +186,6 @@ mod tests {
         let spec = |setting: &str| parse_spec(text, "a.toml", &[setting.parse().unwrap()]).unwrap();
         let parent = spec("python.parameters.rate=1");
         check(&parent, &spec("python.parameters.rate=2")).unwrap();
-        check(&parent, &spec("python.edition=2")).unwrap();
         let error = check(&parent, &spec("python.script=b.py")).unwrap_err();
         assert!(error.to_string().contains("`convoy fetch`"), "{error}");
     }
@@ -194,7 +193,7 @@ mod tests {
     #[test]
     fn cache_may_change_but_not_the_shuffle_window() {
         let text = b"name = 'a'\ncheckpoints.folder = 'c'\n\
-                     python = { script = 'a.py', edition = 2, decode = true }\n\
+                     python = { script = 'a.py', decode = true }\n\
                      data = { format = 'raw', train = 's3://data/a.tar' }\n\
                      training = { epochs = 1, global_batch = 4 }";
         let spec = |setting: &str| parse_spec(text, "a.toml", &[setting.parse().unwrap()]).unwrap();

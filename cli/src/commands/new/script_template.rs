@@ -6,7 +6,7 @@ use convoy_cli::formatting::printable;
 use convoy_cli::settings::parse_spec;
 use convoy_cli::{spec_file, starting_weights};
 use convoy_common::script::ScriptReport;
-use convoy_common::spec::{ElasticSpec, ImagesSpec, JobSpec, PythonSpec};
+use convoy_common::spec::{ElasticSpec, ImagesSpec, JobSpec};
 use serde_json::Value;
 
 use super::chosen_keys::{self, ChosenKeys, DATA_SHARDS};
@@ -164,16 +164,12 @@ data_shards = {data_shards}   # maximum number of workers; each call of the scri
 
     /// The line for `short_last_batch`, unless it would have no effect.
     fn last_batch_line(&self) -> &'static str {
-        use chosen_keys::{DECODE, DROP_LAST, FORM, MAIN, RANKS, STEPS};
+        use chosen_keys::{DECODE, DROP_LAST, FORM, MAIN, STEPS};
         let has = |key| self.chosen.has(key);
         if has(DROP_LAST) || has(STEPS) || has(DECODE) || (has(MAIN) && has(FORM)) {
             return "";
         }
-        match (has(FORM) || has(RANKS)) && self.data_shards() > 1 {
-            // Collectives such as `all_gather` need batches of equal size on all ranks.
-            true => "",
-            false => "short_last_batch = true   # as in a DataLoader, unless drop_last = true\n",
-        }
+        "short_last_batch = true   # as in a DataLoader, unless drop_last = true\n"
     }
 
     /// The lines for the job's length and its precision, unless the script has chosen these.
@@ -192,8 +188,7 @@ data_shards = {data_shards}   # maximum number of workers; each call of the scri
 
     /// Renders the lines of `[python]` that follow the `script` key.
     fn python_keys(&self, report: &ScriptReport) -> String {
-        let edition = PythonSpec::NEWEST_EDITION;
-        let mut lines = format!("edition = {edition}   # refuses what would change the results\n");
+        let mut lines = String::new();
         if let Some(project) = &self.project {
             lines += &format!("project = {project}   # the job's code and working directory\n");
         }

@@ -35,7 +35,7 @@ fn other_full_batches_reorder_mixed_sources_even_on_one_data_shard() {
     let spec = |batch: u32, drop_last: bool| {
         let text = format!(
             "name = 'a'
-python = {{ script = 'a.py', edition = 2, decode = true }}
+python = {{ script = 'a.py', decode = true }}
 training = {{ epochs = 2, global_batch = {batch}, data_shards = 1, drop_last = {drop_last} }}
 checkpoints.folder = 'c'
 data.format = 'raw'

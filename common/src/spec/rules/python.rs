@@ -30,7 +30,8 @@ pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
     findings.extend(check_sampler(spec));
     findings.extend(check_decode(spec));
     findings.extend(check_main(spec));
-    findings.extend(spec.python.iter().flat_map(check_edition));
+    findings.extend(spec.python.as_ref().and_then(check_edition));
+    findings.extend(spec.python.as_ref().and_then(check_load_best));
     findings
 }
 
@@ -82,22 +83,22 @@ fn check_main(spec: &JobSpec) -> Option<Finding> {
     })
 }
 
-fn check_edition(python: &PythonSpec) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    if !python.accept.is_empty() && python.later_edition().is_none() {
-        let finding = Finding::key(path("python.accept"), "needs python.edition = 2");
-        findings.push(finding.note("set that key, or remove this one: edition 1 only warns"));
-    }
-    if python.decode && python.later_edition().is_none() {
-        let finding = Finding::key(path("python.decode"), "needs python.edition = 2");
-        findings.push(finding.note("set that key"));
-    }
-    if python.load_best && !python.follows_trainer() {
-        let reason = "needs python.main = true and python.edition = 2";
-        let note = "remove it, and get the best model with `convoy fetch --best`";
-        findings.push(Finding::key(path("python.load_best"), reason).note(note));
-    }
-    findings
+/// Parsing has dropped the valid value.
+fn check_edition(python: &PythonSpec) -> Option<Finding> {
+    python.edition.map(|edition| {
+        let reason = format!("edition {edition} is not supported: all scripts have the same rules");
+        Finding::key(path("python.edition"), reason).note(
+            "remove this key, and run `convoy validate`. It names what the script must change, or \
+             list in python.accept",
+        )
+    })
+}
+
+fn check_load_best(python: &PythonSpec) -> Option<Finding> {
+    (python.load_best && !python.main).then(|| {
+        Finding::key(path("python.load_best"), "needs python.main = true")
+            .note("remove it, and get the best model with `convoy fetch --best`")
+    })
 }
 
 pub(in crate::spec) fn ignored(key: &str, hint: &str) -> Finding {

@@ -36,18 +36,22 @@ fn script_needs_no_model_data_or_optimizer() {
 }
 
 #[test]
-fn only_a_later_edition_is_sent_to_other_programs() {
-    let sent = |keys| {
-        let spec = parse(keys).unwrap();
-        assert_eq!(JobSpec::from_json(&spec.to_json().unwrap()).unwrap(), spec);
-        serde_json::to_value(spec).unwrap()["python"]["edition"].as_u64()
-    };
-    assert_eq!(sent(""), None);
-    assert_eq!(sent("python.edition = 1"), None);
-    assert_eq!(sent("python.edition = 2"), Some(2));
-    for edition in [0, 3] {
-        let result = parse(&format!("python.edition = {edition}"));
-        assert_eq!(refused_keys(result), ["python.edition"]);
+fn edition_2_is_dropped_from_files_and_stored_specs() {
+    let spec = parse("").unwrap();
+    assert_eq!(parse("python.edition = 2").unwrap(), spec);
+    let mut stored = serde_json::to_value(&spec).unwrap();
+    assert!(stored["python"].get("edition").is_none());
+    stored["python"]["edition"] = json!(2);
+    assert_eq!(JobSpec::from_json(&stored.to_string()).unwrap(), spec);
+}
+
+#[test]
+fn other_editions_are_refused_with_the_upgrade_step() {
+    for edition in [0, 1, 3] {
+        let keys = format!("python.edition = {edition}");
+        assert_eq!(refused_keys(parse(&keys)), ["python.edition"]);
+        let message = parse(&keys).unwrap_err().to_string();
+        assert!(message.contains("remove this key"), "{message}");
     }
 }
 
@@ -125,12 +129,12 @@ fn sampler_needs_the_scripts_own_dataset() {
 }
 
 #[test]
-fn accepted_features_and_the_best_model_need_edition_2() {
-    let keys = "python.main = true\npython.accept = ['strategy']\npython.load_best = true";
-    assert_eq!(refused_keys(parse(keys)).len(), 2);
-    let spec = parse(&format!("{keys}\npython.edition = 2")).unwrap();
+fn best_model_needs_a_trainer_and_accepted_names_are_not_empty() {
+    let keys = "python.accept = ['strategy']\npython.load_best = true";
+    assert_eq!(refused_keys(parse(keys)), ["python.load_best"]);
+    let spec = parse(&format!("{keys}\npython.main = true")).unwrap();
     assert_eq!(JobSpec::from_json(&spec.to_json().unwrap()).unwrap(), spec);
-    assert!(parse("python.edition = 2\npython.accept = ['']").is_err());
+    assert!(parse("python.accept = ['']").is_err());
 }
 
 #[test]
@@ -149,17 +153,15 @@ fn script_with_a_short_last_batch_gets_the_batches_of_a_data_loader() {
 
 #[test]
 fn loop_of_a_trainer_keeps_a_short_last_batch_without_the_key() {
-    let batching = |edition, shards, keys| {
+    let batching = |shards, keys| {
         let spec = parse(&format!(
-            "python.main = true\npython.form = 'step'\npython.edition = {edition}\n\
-             training.data_shards = {shards}\n{keys}"
+            "python.main = true\npython.form = 'step'\ntraining.data_shards = {shards}\n{keys}"
         ));
         spec.unwrap().batching()
     };
     let short = Batching::ShortLastBatch { has_sampler: false };
-    assert_eq!(batching(2, 2, ""), short);
-    assert_eq!(batching(1, 2, ""), Batching::FullBatches);
-    assert_eq!(batching(2, 8, ""), Batching::FullBatches);
-    let dropping = batching(2, 2, "training.drop_last = true");
+    assert_eq!(batching(2, ""), short);
+    assert_eq!(batching(8, ""), Batching::FullBatches);
+    let dropping = batching(2, "training.drop_last = true");
     assert_eq!(dropping, Batching::FullBatches);
 }

@@ -9,7 +9,7 @@ use crate::spec::{JobSpec, SpecErrors};
 const SOURCE: &str = "[[data.sources]]\nname = 'web'\ntrain = 'a.tar'\nweight = 3\n";
 
 fn parse(data: &str) -> Result<JobSpec, SpecErrors> {
-    let keys = "python.edition = 2\npython.decode = true\ntraining.drop_last = true";
+    let keys = "python.decode = true\ntraining.drop_last = true";
     python::parse(&format!("{keys}\n[data]\nformat = 'raw'\n{data}"))
 }
 

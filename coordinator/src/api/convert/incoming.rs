@@ -96,7 +96,7 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
             // Set by the session from the caller's credentials.
             has_certificate: false,
             accepts_large_messages: hello.accepts_large_messages,
-            newest_edition: hello.newest_edition,
+            newest_edition: 0,
             detects_hangs: hello.detects_hangs,
         },
         allows_chaos: hello.allows_chaos,

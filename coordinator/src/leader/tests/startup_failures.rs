@@ -1,20 +1,17 @@
 //! Tests how the leader handles workers that fail before their job's first generation is formed.
 
-use convoy_common::diagnostic::Code;
 use convoy_common::ids::{Generation, NodeId, Rank, ReplicaId, WorkerId};
 use convoy_common::owner::OwnerToken;
 use convoy_common::released_text;
-use convoy_common::spec::JobSpec;
 use convoy_state_machine::Command;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::WithheldSlots;
 use convoy_state_machine::replica::Replica;
-use convoy_state_machine::spec::StoredSpec;
 use convoy_state_machine::version::ClusterVersion;
 
-use super::fixture::{Fixture, agent_hello, job_id, node, origin, sigkill_report};
+use super::fixture::{Fixture, agent_hello, job_id, node, sigkill_report};
 use crate::command_log::InMemoryLog;
-use crate::leader::{AgentReport, BreakReport, SessionId, Submission, WorkerReport, WriteRequest};
+use crate::leader::{AgentReport, BreakReport, SessionId, WorkerReport};
 
 const NO_LIBRARY: &str = "could not be started: there is no libtorch";
 
@@ -238,21 +235,4 @@ fn script_fault_is_not_retried_on_another_node() {
         WorkerReport::ScriptFailed(released_text::failure(&reason)),
     );
     fixture.assert_failed_with(&["worker 1: NameError: torch"]);
-}
-
-#[test]
-fn cluster_of_an_old_version_refuses_a_later_edition_with_a_cure() {
-    let text = "name = 'a'\npython = { script = 'a.py', edition = 2 }\ncheckpoints.folder = 'c'\n\
-                training = { epochs = 1, global_batch = 4 }";
-    let submission = Box::new(Submission {
-        request: Default::default(),
-        origin: origin(1),
-        spec: StoredSpec::new(&JobSpec::parse(text, "a.toml").unwrap()).unwrap(),
-        workers: 1,
-    });
-    let mut fixture = Fixture::new_cluster();
-    let result = fixture.request(|reply| WriteRequest::Submit { submission, reply });
-    let refusal = result.unwrap_err().diagnostic().unwrap();
-    assert_eq!(refusal.code, Code::OLD_VERSION);
-    assert!(refusal.to_string().ends_with("--set python.edition=1"));
 }

@@ -88,7 +88,7 @@ fn best_checkpoint_and_evaluation_are_remembered_however_old() {
 }
 
 #[test]
-fn first_of_equal_checkpoints_is_the_best_only_in_a_later_edition() {
+fn first_of_equal_checkpoints_is_the_best_unless_the_script_was_stored_with_edition_1() {
     for (edition, expected) in [(None, 30), (Some(2), 10)] {
         let mut scenario = Scenario::training();
         let mut json = serde_json::to_value(&scenario.cluster).unwrap();

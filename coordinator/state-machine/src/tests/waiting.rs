@@ -123,26 +123,6 @@ fn register_with_edition(name: &str, newest_edition: u32) -> Command {
 }
 
 #[test]
-fn script_of_a_later_edition_waits_for_an_agent_that_knows_it() {
-    let mut cluster = cluster_with(offer(2));
-    let later = submit_and_schedule(&mut cluster, &with_edition(&spec(), 2));
-    let reason = status_message(&cluster, &later);
-    assert!(
-        reason.contains("knows the spec's python.edition"),
-        "{reason}"
-    );
-    let first = submit_and_schedule(&mut cluster, &spec());
-    assert!(has_slots(&cluster, &first) && !has_slots(&cluster, &later));
-
-    cluster.apply(register_with_edition("b", 2)).unwrap();
-    for command in plan(&cluster).commands {
-        cluster.apply(command).unwrap();
-    }
-    let mut workers = cluster.job(&later).unwrap().workers.values();
-    assert_eq!(workers.next().unwrap().node, node("b"));
-}
-
-#[test]
 fn released_cluster_version_stores_no_edition() {
     let mut cluster = Cluster::at_version(ClusterVersion(7));
     cluster.apply(register_with_edition("a", 2)).unwrap();

@@ -45,7 +45,8 @@ def setup(device):
     let reference = job.train(&format!("{flags} --set training.steps=20"));
     let fork = "fork train-1 --set training.steps=20";
     job.expect(fork, 2, &["ended in the middle of an epoch"]);
-    job.expect(&format!("{fork} --step 5"), 0, &["finished"]);
+    let accepted = "--set python.accept=['parent_scheduler']";
+    job.expect(&format!("{fork} --step 5 {accepted}"), 0, &["finished"]);
     assert_eq!(job.bench.weights("train-3"), reference["weights_sha256"]);
 }
 

@@ -30,7 +30,8 @@ class Student(lightning.LightningModule):
         self.errors = []
 
     def train_dataloader(self):
-        return DataLoader(torch.randn(80, 6, generator=torch.Generator().manual_seed(1)), 4)
+        points = torch.randn(80, 6, generator=torch.Generator().manual_seed(1))
+        return DataLoader(points, 4, shuffle=True)
 
     def val_dataloader(self):
         return DataLoader(torch.randn(21, 6, generator=torch.Generator().manual_seed(2)), 4)

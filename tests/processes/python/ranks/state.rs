@@ -141,8 +141,9 @@ class Regressor(lightning.LightningModule):
         self.layer = torch.nn.Linear(2, 1)
         self.training_losses = []
     def train_dataloader(self):
+        return torch.utils.data.DataLoader(torch.ones(32, 2), 4, shuffle=True)
+    def val_dataloader(self):
         return torch.utils.data.DataLoader(torch.ones(32, 2), 4)
-    val_dataloader = train_dataloader
     def configure_optimizers(self):
         return torch.optim.SGD(self.parameters(), 0.1)
     def training_step(self, batch):

@@ -242,7 +242,7 @@ class Checks(ABC):
         name = {"loss": self.function, "evaluate": self.terms.evaluate}[function]
         if changed := differences(state, self.state_digests()):
             cure = self.terms.changed_model_cure
-            if self.replica.script.follows_trainer:
+            if self.replica.script.is_main:
                 need("python.form", "step")
                 cure = STEP_FORM_CURE
             raise ScriptError(

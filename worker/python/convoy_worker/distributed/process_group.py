@@ -322,8 +322,8 @@ def watching_rank(torch_get_rank: Callable[..., int], importing: Rank) -> Callab
             line = calling_line(Rank.world.script)
             # Refuse only calls from the job's code, which have a line number. Libraries call
             # this just to decide whether to log.
-            matters = ":" in line and (Job.edition == 1 or may_select_data(sys._getframe(1)))
-            if matters and Job.follows_trainer:
+            matters = ":" in line and may_select_data(sys._getframe(1))
+            if matters and Job.is_main:
                 Rank.world.was_rank_read = True
             elif matters and Rank.world.size > 1:
                 Rank.world.refuse(

@@ -148,13 +148,6 @@ class Recipe:
                 f"--set training.global_batch={own_batch} to `convoy new`"
             )
         batches_per_shard = accumulation // shards_per_device
-        if has_batch_norm(model) and accumulation > batches_per_shard:
-            self.script.warn(
-                Code.CHANGED_TRAINING,
-                f"BatchNorm's running statistics are updated once per step, not {accumulation} "
-                "times as in the Trainer",
-                "in a short job, raise its momentum",
-            )
         actual_size = self.shard_size() / batches_per_shard
         if actual_size == size:
             return
@@ -209,7 +202,7 @@ class Recipe:
     def declare_ranking(self, metric: str, is_highest_best: bool) -> None:
         """Declares the metric that selects the best epoch."""
         size = len(metric.encode())
-        if size > MAX_NAME_BYTES and self.script.edition > 1:
+        if size > MAX_NAME_BYTES:
             raise ScriptError(
                 f"the name of the metric that selects the best epoch has {size} bytes, but at most "
                 f"{MAX_NAME_BYTES} are supported: {metric!r}",

@@ -45,8 +45,6 @@ class LossChecks(Checks):
         self.result = f"the gradients of {self.function}"
         self.model_cures = [self.terms.unsaved_value_cure]
         self.latest_passes: deque[ProbedPass] = deque(maxlen=2)
-        # Whether `check_drift` has warned, after which it has nothing to add.
-        self.has_blamed_drift = False
         check_needs_no_mode(replica.script, replica.optimization.optimizer)
 
     def probe_batch(self, batch: Any, step: int, shard: int) -> str:
@@ -98,7 +96,7 @@ class LossChecks(Checks):
 
     def has_new_drift(self) -> bool:
         """Drift that was harmless at one checkpoint is checked again, since it may matter later."""
-        return not self.has_blamed_drift and bool(self.startup_values.changed_paths())
+        return bool(self.startup_values.changed_paths())
 
     def check_drift(
         self, source: BatchSource, step: int, validation: ValidationBatch | None
@@ -106,16 +104,10 @@ class LossChecks(Checks):
         """Compares this worker's results with those that a new worker would get."""
         when = f"between a running worker and a new one with the same state after step {step + 1}"
         drift = self.startup_values.changed_paths()
-        try:
-            if validation:
-                self.compare_evaluations(when, drift, validation, step)
-            # Edition 1 keeps to the warning that names the drift. Calling `loss` with old values
-            # could repeat something that it does only once, and so change a released job's results.
-            if self.replica.script.edition > 1 and self.is_repeatable:
-                self.compare_losses(when, drift, source, step)
-        except ScriptError as error:
-            self.replica.script.refuse_or_warn(error)
-            self.has_blamed_drift = True
+        if validation:
+            self.compare_evaluations(when, drift, validation, step)
+        if self.is_repeatable:
+            self.compare_losses(when, drift, source, step)
 
     def compare_evaluations(
         self, when: str, drift: list[str], validation: ValidationBatch, step: int

@@ -31,7 +31,6 @@ from convoy_worker.loss.state import State
 from convoy_worker.process.errors import explaining_sizes
 from convoy_worker.process.heap import Heap
 from convoy_worker.process.needed_keys import need
-from convoy_worker.script.contract import follows_trainer
 from convoy_worker.script.terms import STEP_FORM_CURE
 from convoy_worker.state.format import MODEL_PREFIX
 from convoy_worker.state.optimization import Optimization
@@ -64,7 +63,7 @@ class LossReplica(Replica):
         """Refuses a difference that ranks would avoid. Unless it is accepted, `convoy new` chooses
         them, which for a Trainer means its own loop.
         """
-        has_trainer = follows_trainer(self.python)
+        has_trainer = self.python.get("main", False)
         if name not in self.refusals.accepted:
             if has_trainer:
                 need("python.form", "step")

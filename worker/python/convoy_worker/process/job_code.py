@@ -18,10 +18,8 @@ class Job:
     script: Path | None = None
     # Set in the rest of a script, which is imported from its original folder and not from the copy.
     folder: Path | None = None
-    # `python.edition`, for the patches of libraries, which have no `Script`.
-    edition = 1
-    # As `Script.follows_trainer`.
-    follows_trainer = False
+    # `python.main`, for the patches of libraries, which have no `Script`.
+    is_main = False
     # Whether Convoy has intercepted the start of the script's Trainer.
     has_trainer = False
     # How this kind of script can batch samples of different shapes, once the kind is known.

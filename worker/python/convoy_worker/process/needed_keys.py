@@ -24,7 +24,7 @@ def suggest_step_form() -> None:
     the form "loss" can't, such as a step that changes weights.
     """
     lacks_files = any(key.startswith("data.") for key in NEEDED)
-    if Job.has_trainer and Job.edition > 1 and not lacks_files:
+    if Job.has_trainer and not lacks_files:
         need("python.form", "step")
 
 

@@ -114,13 +114,11 @@ class RankChecks(Checks):
         # Leave out the attributes of a LightningModule that are saved with the state.
         list_saved = self.replica.script.saved_attributes
         saved = list_saved(local.state.root) if list_saved else set()
-        snapshot = {
+        return {
             path: value
             for path, value in attributes.snapshot().items()
             if model_attribute_of(path) not in saved
         }
-        # `Attributes` can't see all the changes that `UnsavedEntries` notices.
-        return snapshot | {f"state.{name}": "changed" for name in sorted(local.unsaved.changed)}
 
     def trainer_snapshot(self, local: LocalRank | None) -> Snapshot:
         """Lists only changes, because the globals lead to the script's own Trainer, which is full

@@ -13,7 +13,7 @@ from convoy_worker.state.optimizer_wrappers import with_inner_optimizers
 from convoy_worker.tensors.packing import Tensors, to_text
 
 # The key in the shared part of a state. Its value is a `Layouts` as JSON text. A state has it only
-# if the groups have changed, which edition 1 refuses.
+# if the groups have changed.
 GROUPS = "<parameter groups>"
 
 # The names of each group's parameters, by the path of the optimizer.
@@ -23,7 +23,7 @@ NamedParameters = list[tuple[str, Tensor]]
 
 class ParameterGroups:
     def __init__(self, optimizers: dict[str, Any], parameters: NamedParameters) -> None:
-        """`optimizers` are those whose groups may change, as `setup()` has left them."""
+        """`optimizers` must be as `setup()` has left them."""
         self.optimizers = optimizers
         self.initial = self.layouts(parameters)
 
@@ -54,7 +54,7 @@ class ParameterGroups:
             if not is_known or path not in self.optimizers:
                 raise StateMismatch(
                     "the saved optimizer has parameter groups that this job can't load",
-                    hint="use the code and the python.edition with which the state was saved",
+                    hint="use the code with which the state was saved",
                 )
             # Change the list in place, since a wrapper may share it.
             groups = self.optimizers[path].param_groups

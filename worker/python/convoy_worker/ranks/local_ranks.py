@@ -274,7 +274,7 @@ class LocalRanks:
         seeder.find_generators(Attributes({"state": state.root}, self.script.modules()))
         if state.tracker:
             seeder.found |= state.tracker.baseline.generators
-        unsaved = UnsavedEntries(state, self.script, seeder.found)
+        unsaved = UnsavedEntries(state, seeder.found)
         self.built[index] = LocalRank(rank, state, seeder, unsaved)
         return self.built[index]
 

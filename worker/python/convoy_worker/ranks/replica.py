@@ -45,7 +45,6 @@ from convoy_worker.ranks.state import Captured
 from convoy_worker.ranks.step import RankProgress, StepResult, TrainedStep, Work, parse_result
 from convoy_worker.ranks.trainer_loop import TrainerLoopReplica
 from convoy_worker.script import hook_files
-from convoy_worker.script.contract import follows_trainer
 from convoy_worker.state.encoding import JSON_NAME, ROOT
 from convoy_worker.tensors.compilation import turn_off_cuda_graphs
 from convoy_worker.tensors.gpu import Downloads
@@ -71,7 +70,7 @@ class RankReplica(TrainerLoopReplica):
         if self.device.type != "cpu" and self.data_shards > 1:
             turn_off_cuda_graphs(warn)
         has_own_loop = self.python.get("form") == "step"
-        if has_own_loop and follows_trainer(self.python):
+        if has_own_loop and self.python.get("main"):
             accelerate.hide_ranks()
         installation.install(has_own_loop)
 

@@ -184,8 +184,11 @@ class Snapshot:
             )
         if self.has_fixed_names == ("weights" in description):
             raise StateMismatch(
-                "the checkpoint was saved with a different python.edition or python.main setting",
-                hint="use the original settings",
+                "the checkpoint and this job differ in whether the Trainer's own loop runs",
+                hint=[
+                    "keep python.main and python.form as they were",
+                    "or get the weights with `convoy fetch`, and load them in a new job",
+                ],
             )
         weight_names = description.get("weights", self.weights)
         own = self.model_tensors()

@@ -21,7 +21,6 @@ from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.ranks.encoding import RankDecoder, RankEncoder
 from convoy_worker.ranks.groups import GROUPS, ParameterGroups, count_lambdas, stored_groups
-from convoy_worker.ranks.libraries.editions import is_first_edition
 from convoy_worker.ranks.libraries.state import LibraryState
 from convoy_worker.ranks.members import Members
 from convoy_worker.ranks.moments import EncodedMoments, SharedEncoder
@@ -106,9 +105,7 @@ class RankState:
         self.values = StateValues(self.initial, global_ids)
         self.refuse_views_of_modules()
         self.initial_members = self.members()
-        self.groups = ParameterGroups(
-            {} if is_first_edition() else self.optimizers, self.initial_members.parameters
-        )
+        self.groups = ParameterGroups(self.optimizers, self.initial_members.parameters)
         self.lambda_counts = count_lambdas(self.schedulers)
         if self.tracker:
             named = {prefix.removesuffix(".") or "model": m for prefix, m in self.modules.items()}
@@ -117,8 +114,7 @@ class RankState:
         # The paths of objects that can't be stored. A restored rank keeps the ones from its own
         # `setup()`.
         self.constant_paths = set(RankEncoder(self.describe().private).objects)
-        fixed_optimizers = self.optimizers if is_first_edition() else {}
-        self.structure = StructureCheck(fixed_optimizers, self.initial_members)
+        self.structure = StructureCheck(self.initial_members)
         # The buffers that must stay finite. Others, such as attention masks, contain infinities
         # from the start, and an empty one may get them when a quantizer resizes it.
         self.finite_buffers = {

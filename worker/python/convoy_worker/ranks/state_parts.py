@@ -19,7 +19,6 @@ from convoy_worker.distributed.data_parallel import unwrapped
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import short_name
-from convoy_worker.ranks.libraries.editions import is_first_edition
 from convoy_worker.ranks.libraries.state import is_prepared_scheduler
 from convoy_worker.script.attributes import MAX_ENTRIES, MODULE_INTERNALS
 from convoy_worker.state.optimizer_wrappers import is_optimizer
@@ -109,9 +108,8 @@ class StateParts:
             self.add_instances(path, vars(value), (torch.optim.Optimizer,))
         elif is_scheduler(value):
             self.add_instances(path, vars(value), (ReduceLROnPlateau,))
-        elif is_prepared_scheduler(value) and not is_first_edition():
-            # A fork can give new settings only to a scheduler that it knows as such. Released
-            # workers don't store it, and a job of edition 1 may compare its state with theirs.
+        elif is_prepared_scheduler(value):
+            # A fork can give new settings only to a scheduler that it knows as such.
             self.add_instances(path, vars(value), (LRScheduler,))
 
     def add_optimizers_of(self, path: str, module: nn.Module) -> None:

@@ -1,5 +1,5 @@
-"""Checks that steps keep the *structure* of a rank's state: the sizes and types of its tensors and
-parameter groups. A new rank gets those from `setup()`, so it could not load any others.
+"""Checks that steps keep the *structure* of a rank's state: the sizes and types of its tensors. A
+new rank gets those from `setup()`, so it could not load any others.
 """
 
 from operator import attrgetter
@@ -11,12 +11,12 @@ from convoy_worker.script.attributes import differences
 from convoy_worker.state.format import cures_for_new_tensors
 from convoy_worker.state.quantizers import is_quantizer_statistic
 
-# The sizes and types, by the name of each tensor and the path of each optimizer.
+# The sizes and types, by the name of each tensor.
 Structure = dict[str, Any]
 SHAPE_AND_DTYPE_OF = attrgetter("shape", "dtype")
 GENERAL_CURES = [
     (
-        "create all weights, buffers and parameter groups up front, at their final size. If a "
+        "create all weights and buffers up front, at their final size. If a "
         "module sizes them in its first forward pass, run one where you build the model"
     ),
     "to start training some of them later, toggle requires_grad",
@@ -24,23 +24,17 @@ GENERAL_CURES = [
 
 
 class StructureCheck:
-    def __init__(self, optimizers: dict[str, Any], members: Members) -> None:
-        """`optimizers` are those whose groups must stay the same."""
-        self.optimizers = optimizers
-        self.initial = self.structure_of(members)
+    def __init__(self, members: Members) -> None:
+        self.initial = structure_of(members)
 
     def require_same(self, members: Members) -> None:
-        current = self.structure_of(members)
+        current = structure_of(members)
         if current != self.initial:
             require_same_structure(self.initial, current)
 
-    def structure_of(self, members: Members) -> Structure:
-        structure: Structure = {
-            path: [len(group["params"]) for group in optimizer.param_groups]
-            for path, optimizer in self.optimizers.items()
-        }
-        structure.update(zip(members.names, map(SHAPE_AND_DTYPE_OF, members.tensors), strict=True))
-        return structure
+
+def structure_of(members: Members) -> Structure:
+    return dict(zip(members.names, map(SHAPE_AND_DTYPE_OF, members.tensors), strict=True))
 
 
 def require_same_structure(initial: Structure, current: Structure) -> None:

@@ -24,7 +24,6 @@ from convoy_worker.script.fingerprints import (
     is_job_class,
     slots_of,
 )
-from convoy_worker.script.script import Script
 from convoy_worker.state.encoding import JSON_TYPES
 from convoy_worker.state.optimizer_wrappers import is_optimizer
 from convoy_worker.tensors.packing import storage_address
@@ -40,15 +39,12 @@ Route = tuple[Any, ...]
 
 
 class UnsavedEntries:
-    def __init__(self, state: RankState, script: Script, seeded: dict[str, Any]) -> None:
+    def __init__(self, state: RankState, seeded: dict[str, Any]) -> None:
         """`state` is as `setup()` has left it. `seeded` holds the generators that Convoy seeds."""
         self.root = state.root
-        self.script = script
         self.tracker = state.tracker
         self.library_objects = state.libraries.objects()
         self.routes = self.find_routes()
-        # The names of the entries that have changed with only a warning.
-        self.changed: set[str] = set()
         # An entry may refer to saved objects, as a closure does to the model. Storing them keeps
         # their ids from being reused.
         saved = [*saved_objects(state), *seeded.values()] if self.routes else []
@@ -82,9 +78,9 @@ class UnsavedEntries:
         for route, before in zip(self.routes, earlier, strict=True):
             after = self.fingerprint(route)
             has_advanced = before.positions != after.positions
-            is_new_change = before.contents != after.contents and name_of(route) not in self.changed
+            has_changed = before.contents != after.contents
             # The step may have removed the entry, or replaced it with something that is saved.
-            if (has_advanced or is_new_change) and route in self.find_routes():
+            if (has_advanced or has_changed) and route in self.find_routes():
                 self.report(name_of(route), has_advanced)
 
     def report(self, name: str, has_advanced: bool) -> None:
@@ -95,16 +91,12 @@ class UnsavedEntries:
                 hint=ITERATOR_CURES,
                 code=Code.UNSAVED_STATE,
             )
-        # Results may not depend on this change, so edition 1 fails only if `RankChecks.check_drift`
-        # shows that they do.
-        self.changed.add(name)
-        error = ScriptError(
+        raise ScriptError(
             f"a step changes the state entry `{name}`, which can't be saved, so the change would "
             "be lost after a failure or a resume",
             hint=UNSAVED_ENTRY_CURES,
             code=Code.UNSAVED_STATE,
         )
-        self.script.refuse_or_warn(error)
 
 
 def find_unsaved(value: Any, route: Route, seen: dict[int, Any]) -> Iterator[Route]:

@@ -70,11 +70,6 @@ def contract_for(python: dict[str, Any]) -> dict[str, tuple[str, ...]]:
     return contract
 
 
-def follows_trainer(python: dict[str, Any]) -> bool:
-    """Whether a spec's script starts a Trainer, under the rules of edition 2 or later."""
-    return bool(python.get("main") and python.get("edition", 1) > 1)
-
-
 def misspelled_functions(module: types.ModuleType, undefined: list[str]) -> dict[str, str]:
     """Maps each of the module's own functions to the name in `undefined` that it resembles."""
     found = {}

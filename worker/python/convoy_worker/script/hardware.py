@@ -11,7 +11,6 @@ from inspect import signature
 from typing import Any
 
 from convoy_worker.patches import takeover as patches
-from convoy_worker.process.job_code import Job
 
 LIGHTNING_HARDWARE = {"devices": 1, "num_nodes": 1, "strategy": "auto", "sync_batchnorm": False}
 # The TrainingArguments that need several processes, or a library for them.
@@ -29,16 +28,14 @@ def on_device(check_arguments: Callable[[Any], None], on_gpu: bool) -> Callable[
 
     def check_for_device(arguments: Any) -> None:
         arguments.use_cpu = not on_gpu
-        if Job.edition > 1:
-            reset_distributed_arguments(arguments)
+        reset_distributed_arguments(arguments)
         tf32 = arguments.tf32
         # transformers refuses TF32 without a GPU, but such a script is often checked on a CPU.
         arguments.tf32 = tf32 if on_gpu else None
         check_arguments(arguments)
         arguments.tf32 = tf32
-        if Job.edition > 1:
-            # With several GPUs, the Trainer would use DataParallel.
-            arguments._n_gpu = min(arguments.n_gpu, 1)
+        # With several GPUs, the Trainer would use DataParallel.
+        arguments._n_gpu = min(arguments.n_gpu, 1)
 
     return check_for_device
 
@@ -65,9 +62,7 @@ def without_hardware(construct: Callable[..., None], on_gpu: bool) -> Callable[.
             for name, value in options.items()
             if name not in defaults or value != defaults[name]
         }
-        device: dict[str, Any] = {"accelerator": "cuda" if on_gpu else "cpu"}
-        if Job.edition == 1:
-            device = {"accelerator": "cpu", "precision": None}
+        device = {"accelerator": "cuda" if on_gpu else "cpu"}
         with outside_slurm():
             construct(trainer, **options | LIGHTNING_HARDWARE | device)
 

@@ -42,10 +42,8 @@ def refuse_nothing(name: str, what_changes: str, *hints: str) -> None:
 
 
 class Refusals:
-    def __init__(self, accepted: list[str], warn_instead: Warn | None = None) -> None:
-        """Edition 1 passes `warn_instead`, since it refuses nothing."""
+    def __init__(self, accepted: list[str]) -> None:
         self.accepted = accepted
-        self.warn_instead = warn_instead
         # What changes in the training, by the name of each feature that was found.
         self.found: dict[str, list[str]] = {}
         self.hints: list[str] = []
@@ -55,9 +53,6 @@ class Refusals:
         """For a feature that changes the training, and that Convoy can't run. `name` is its entry
         in `python.accept`. This returns, so the caller must go on without the feature.
         """
-        if self.warn_instead:
-            self.warn_instead(Code.CHANGED_TRAINING, what_changes, *hints)
-            return
         changes = self.found.setdefault(name, [])
         if what_changes in changes:
             return

@@ -36,7 +36,6 @@ from convoy_worker.script.contract import (
     accepts,
     argument_names,
     contract_for,
-    follows_trainer,
     is_function,
 )
 from convoy_worker.script.function_checks import check_functions
@@ -71,9 +70,6 @@ class Script(Hooks):
         # rank's *state* is a dict of its model, its optimizer and the like.
         self.has_ranks: bool = self.form == "step" or python.get("ranks", False)
         self.has_sampler: bool = python.get("sampler", False)
-        # Specs of edition 1 only get a warning for some scripts that later editions refuse.
-        self.edition: int = python.get("edition", 1)
-        Job.edition = self.edition
         self.contract = contract_for(python)
         # Whether the spec has a [data] table, so that Convoy's readers supply the batches. Only
         # then is the number of classes provided.
@@ -112,9 +108,9 @@ class Script(Hooks):
         self.refuse_unless_accepted = refusals.refuse
         self.arguments: list[str] = python.get("arguments", [])
         self.is_main: bool = python.get("main", False)
-        self.follows_trainer = Job.follows_trainer = follows_trainer(python)
+        Job.is_main = self.is_main
         # Whether each rank runs the loop of the script's own Trainer.
-        self.runs_trainer_loop = self.follows_trainer and self.form == "step"
+        self.runs_trainer_loop = self.is_main and self.form == "step"
         arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
         self.command_line = CommandLine([str(path), *arguments])
         # `trainer_call` is the intercepted call that starts a Trainer, if the import made one.
@@ -152,14 +148,8 @@ class Script(Hooks):
             need("python.main", True)
             raise trains_at_import(self.path, "or set python.main = true")
         if self.trainer_call:
-            # In later editions, `convoy finish` runs that code.
-            if self.edition == 1:
-                self.warn(
-                    Code.IGNORED_CODE,
-                    f"Convoy takes over from the Trainer in {self.trainer_call.line}, and runs "
-                    "none of the code after that call",
-                )
-        elif self.is_main:
+            return
+        if self.is_main:
             raise ScriptError(
                 f"{self.path.name} ended without calling train() or fit() of a Trainer",
                 hint=[
@@ -168,7 +158,7 @@ class Script(Hooks):
                     "if the script skips training when its checkpoint exists, move that file away",
                 ],
             )
-        elif self.may_need_main():
+        if self.may_need_main():
             need("python.main", True)
 
     def may_need_main(self) -> bool:
@@ -190,12 +180,6 @@ class Script(Hooks):
         """Warns once that these subjects have this problem, unless there are none."""
         if subjects:
             self.warn(code, f"{problem}: {', '.join(subjects)}", *hints)
-
-    def refuse_or_warn(self, error: ScriptError) -> None:
-        """For a fault that released versions accepted, so that their specs keep running."""
-        if self.edition > 1:
-            raise error
-        self.warning_log.add(error)
 
     def refuse_all(self, name: str, problem: str, subjects: list[str], *hints: str) -> None:
         """Like `refuse_unless_accepted`, for the subjects that have this problem, if any."""

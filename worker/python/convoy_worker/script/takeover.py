@@ -182,10 +182,14 @@ class Interception(ABC):
             self.is_stopped = True
             self.error = error
             # In a `finally` block, or after a bare `except`, the model is still untrained.
-            stopping = [patches.LIGHTNING_SAVING, patches.HUGGING_FACE_SAVING]
-            if Job.edition > 1:
-                stopping += [patches.LIGHTNING_EVALUATION, patches.HUGGING_FACE_EVALUATION]
-                stopping += [patches.TORCH_SAVING, patches.PRETRAINED_SAVING]
+            stopping = [
+                patches.LIGHTNING_SAVING,
+                patches.HUGGING_FACE_SAVING,
+                patches.LIGHTNING_EVALUATION,
+                patches.HUGGING_FACE_EVALUATION,
+                patches.TORCH_SAVING,
+                patches.PRETRAINED_SAVING,
+            ]
             for patch in stopping:
                 self.apply(patch, lambda _original: lambda *_arguments, **_options: self.stop())
         raise TakenOver
@@ -202,12 +206,12 @@ class Takeover(Interception):
         self.world_size_lines: list[str] = []
 
     def train(self, call: TrainerCall, original: Callable[..., Any]) -> NoReturn:
-        if call.is_lightning and Job.edition > 1:
+        if call.is_lightning:
             for logger in call.trainer.loggers:
                 if hasattr(logger, "_get_next_version"):
                     # The logger remembers this, so it chooses it while it is still patched.
                     _ = logger.version
-        if Job.follows_trainer:
+        if self.is_main:
             trackers.start_run_of(call.trainer, call.is_lightning)
         call.world_size_lines = list(dict.fromkeys(self.world_size_lines))
         self.stop()
@@ -217,11 +221,9 @@ class Takeover(Interception):
         if self.is_main and module in patches.HUGGING_FACE_DEVICE.modules:
             logging.getLogger(module).addFilter(is_not_about_process_group)
         # Without a `__main__` block, `convoy new` reaches the Trainer before it sets `python.main`.
-        if self.is_main or Job.edition > 1:
-            self.patch_hardware(module)
-        if Job.edition > 1:
-            self.patch_earlier_calls(module)
-            self.patch_trackers(module)
+        self.patch_hardware(module)
+        self.patch_earlier_calls(module)
+        self.patch_trackers(module)
 
     def patch_earlier_calls(self, module: str) -> None:
         """Handles what a script may do with its Trainer before it trains."""
@@ -245,7 +247,7 @@ class Takeover(Interception):
         self.undo.enter_context(patches.LIGHTNING_LOGGERS.wrap(lambda *_: experiment, module))
 
     def run(self, execute_script: Callable[[], None]) -> None:
-        if Job.follows_trainer:
+        if self.is_main:
             trackers.install()
             self.apply(patches.WORLD_BEFORE_TRAINING, self.one_for_job_code)
         super().run(execute_script)

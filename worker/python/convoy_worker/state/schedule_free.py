@@ -22,10 +22,9 @@ def check_needs_no_mode(script: Script, optimizer: Any) -> None:
         optimizer = optimizer.optimizer
     has_modes = all(callable(getattr(optimizer, name, None)) for name in ("train", "eval"))
     if has_modes and not isinstance(optimizer, nn.Module):
-        error = ScriptError(
+        raise ScriptError(
             f"Convoy does not call {type(optimizer).__name__}.eval(), so evaluations and `convoy "
             "fetch` would use the training weights instead of the averaged ones",
             hint=f"{script.terms.own_update_cure}; {MODE_CURE}",
             code=Code.UNSUPPORTED_FEATURE,
         )
-        script.refuse_or_warn(error)

@@ -25,7 +25,7 @@ class CheckFiles:
     def cover_hook_files(self) -> None:
         """Call this once the script has its data, so that its downloads stay."""
         call = self.script.trainer_call
-        if not (call and self.script.follows_trainer):
+        if not call:
             return
         trainer = call.trainer
         output = trainer.default_root_dir if call.is_lightning else trainer.args.output_dir
@@ -50,7 +50,7 @@ class CheckFiles:
     def choose_evaluation_files(self, steps: int) -> None:
         if self.evaluation_scratch:
             self.evaluation_scratch.cleanup()
-        is_check = steps == 0 and self.script.follows_trainer
+        is_check = steps == 0 and self.script.is_main
         self.evaluation_scratch = tempfile.TemporaryDirectory() if is_check else None
 
     def evaluation_files(self) -> contextlib.AbstractContextManager[None]:

@@ -1,5 +1,5 @@
-"""Chooses the metrics that the coordinators record for a script of edition 2, since their state is
-limited in size. All metrics of an evaluation go to a file of the job.
+"""Chooses the metrics that the coordinators record for a script, since their state is limited in
+size. All metrics of an evaluation go to a file of the job.
 """
 
 import json

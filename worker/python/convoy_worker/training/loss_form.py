@@ -40,7 +40,7 @@ def build_model(script: Script) -> nn.Module:
     if not script.has_ranks and any(
         isinstance(module, nn.SyncBatchNorm) for module in model.modules()
     ):
-        if script.follows_trainer:
+        if script.is_main:
             need("python.form", "step")
             cure = STEP_FORM_CURE
         else:
@@ -64,7 +64,7 @@ def enter_training_mode(script: Script, model: nn.Module) -> None:
         problem = f"{list_names(in_eval_mode)} will train in eval mode"
         weights = (weight for module in in_eval_mode.values() for weight in module.parameters())
         # A Trainer keeps these modes too, but a ported loop may have called `train()`.
-        if script.follows_trainer or not any(weight.requires_grad for weight in weights):
+        if script.is_main or not any(weight.requires_grad for weight in weights):
             script.notes.append(problem)
         else:
             script.refuse_unless_accepted(
@@ -124,7 +124,7 @@ def average_loss(loss: Any, samples: int | None) -> tuple[Tensor, SampleResults 
 def refuse_summed_loss(script: Script, loss: Tensor) -> None:
     """A Trainer's script trains as under DDP, which also averages such sums."""
     shards: int = script.training["data_shards"]
-    if shards == 1 or script.edition == 1 or script.trainer_call:
+    if shards == 1 or script.trainer_call:
         return
     if has_summed_term(loss.grad_fn, script.training["global_batch"] // shards):
         script.refuse_unless_accepted(

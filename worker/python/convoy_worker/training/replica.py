@@ -95,10 +95,7 @@ class Replica(CheckFiles, BatchLoading, ABC):
             provided["classes"] = classes
         path = Path(self.python["script"]).absolute()
         self.warning_log = WarningLog()
-        is_first_edition = self.python.get("edition", 1) == 1
-        self.refusals = Refusals(
-            self.python.get("accept", []), self.warning_log.warn if is_first_edition else None
-        )
+        self.refusals = Refusals(self.python.get("accept", []))
         self.join_world(path)
         replace_sharded_optimizer(path, self.warning_log.warn)
         self.seeder.seed("import")

@@ -60,7 +60,7 @@ class Job:
     def __init__(self, project, source, form="loss", **python):
         Path("train.py").write_text(source)
         self.script = str(Path("train.py").absolute())
-        settings = {"script": self.script, "main": True, "edition": 2, "form": form}
+        settings = {"script": self.script, "main": True, "form": form}
         project.set(python=settings | python, training={"global_batch": 8, "data_shards": 1})
         self.spec = project.spec
         self.data = Path("data").absolute()

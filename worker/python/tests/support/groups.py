@@ -65,7 +65,10 @@ class Worker:
         training = spec["training"]
         self.exchange = Exchange(connection)
         self.shards = training["data_shards"]
-        self.replica = interface.import_script(json.dumps(spec), True, False, None, self.shards)
+        runs_trainer_loop = spec["python"].get("main") and spec["python"].get("form") == "step"
+        self.replica = interface.import_script(
+            json.dumps(spec), True, False, None, self.shards, plans_all_draws=runs_trainer_loop
+        )
         self.batches = self.plan_batches(training)
         self.steps_per_epoch = len(self.batches)
         steps = self.steps_per_epoch * training["epochs"]
@@ -230,6 +233,9 @@ class Group:
 
     def refusal(self):
         return self.workers[0].call("refusal")
+
+    def findings(self):
+        return self.warnings() + self.refusal()
 
     def wants_to_stop(self):
         return any(worker.call("wants_to_stop") for worker in self.workers)

@@ -99,11 +99,17 @@ class Project:
 
     def warnings(self):
         """The warnings of a check that passes, as one text."""
-        lines = []
-        for warning in self.validate()["warnings"]:
-            summary = ": ".join([warning["headline"], *warning.get("causes", [])])
-            lines.append("; ".join([summary, *warning.get("hints", [])]))
-        return "\n".join(lines)
+        return "\n".join(map(as_text, self.validate()["warnings"]))
+
+    def refusal(self):
+        """The features that the check finds and the spec does not accept, as one text."""
+        refusal = self.validate().get("refusal")
+        return as_text(refusal) if refusal else ""
+
+    def findings(self):
+        """Both the warnings and the refusal."""
+        report = self.validate()
+        return "\n".join(map(as_text, filter(None, [*report["warnings"], report.get("refusal")])))
 
     def error(self):
         """The output of a check that fails."""
@@ -121,6 +127,11 @@ class Project:
                 table, name = key.split(".")
                 chosen[key] = self.spec[table][name] = json.loads(value)
         return chosen
+
+
+def as_text(diagnostic):
+    summary = ": ".join([diagnostic["headline"], *diagnostic.get("causes", [])])
+    return "; ".join([summary, *diagnostic.get("hints", [])])
 
 
 def run_check(flags):

@@ -37,9 +37,6 @@ impl WaitReason {
                     JobKind::Command(_) => "shorten the command's arguments or variables",
                 })
                 .hint("or upgrade the agents and coordinators, or add a node with fewer slots"),
-            Self::UnknownEdition => warning(Code::NO_MATCHING_NODE)
-                .hint("upgrade Convoy on a node")
-                .hint("or submit the job again with --set python.edition=1"),
             Self::UnknownTimeouts => warning(Code::NO_MATCHING_NODE)
                 .hint("upgrade Convoy on a node")
                 .hint(match job.kind() {

@@ -39,12 +39,6 @@ pub(super) fn fits_in_message(job: &Job, node: &Node) -> bool {
     message_bytes_per_slot(job) * node.offer.slots as usize <= node.offer.max_message_bytes()
 }
 
-/// Whether the node's agent knows the job's `python.edition`.
-pub(super) fn knows_edition(job: &Job, node: &Node) -> bool {
-    let edition = job.spec.edition();
-    edition.is_none_or(|edition| edition <= node.offer.newest_edition)
-}
-
 /// Whether the node's agent knows the job's `elastic.learn_timeouts` or `command.watch`.
 pub(super) fn knows_timeouts(job: &Job, node: &Node) -> bool {
     !job.spec.learns_timeouts() || node.offer.detects_hangs
@@ -121,7 +115,6 @@ impl<'a> NodeFilter<'a> {
         job.exclusion(id).is_none()
             && node.offer.slots >= job.spec.slots_per_worker()
             && fits_in_message(job, node)
-            && knows_edition(job, node)
             && knows_timeouts(job, node)
             && job.may_run_on(node)
             && (!self.keeps_nodes || home_nodes(job).any(|home| home == id))

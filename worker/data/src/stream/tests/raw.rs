@@ -140,7 +140,7 @@ impl Node {
         data["format"] = "raw".into();
         let spec = json!({
             "name": "raw",
-            "python": {"script": "/train.py", "edition": 2, "decode": true},
+            "python": {"script": "/train.py", "decode": true},
             "data": data,
             "training": {"epochs": 1, "global_batch": 48},
             "checkpoints": {"folder": "checkpoints"},

@@ -204,7 +204,7 @@ class Stream(Dataset[Any]):
             )
         need("python.decode", True)
         need(f"data.{key}", value)
-        keys = 'python.edition = 2, python.decode = true, data.format = "raw"'
+        keys = 'python.decode = true, data.format = "raw"'
         raise ScriptError(
             f"the script streams its {self.split} data, but the spec does not name its files",
             hint=[

@@ -1,7 +1,6 @@
 """Decides which form the script of a Hugging Face `Trainer` needs, and reports what neither runs.
 
-The "loss" form is faster, so it serves each script that loses nothing in it. Edition 1 has only
-that form, and warns of the losses.
+The "loss" form is faster, so it serves each script that loses nothing in it.
 """
 
 from typing import Any, NoReturn
@@ -9,7 +8,6 @@ from typing import Any, NoReturn
 import transformers
 from torch import nn
 
-from convoy_worker.frameworks.hugging_face import first_edition
 from convoy_worker.frameworks.hugging_face.customization import (
     is_replaced,
     overridden_methods,
@@ -58,12 +56,11 @@ EPOCH_STOP_CHANGE = "control.should_epoch_stop has no effect, so each epoch trai
 
 def check_form(script: Script, call: TrainerCall) -> None:
     """Fails if the spec's form can't run the script."""
-    if script.edition == 1:
-        first_edition.check_supported(script, call)
-    elif script.form == "loss" and (features := features_of_loop(script, call)):
+    if script.form != "loss":
+        return
+    if features := features_of_loop(script, call):
         require_step_form(features)
-    elif script.form == "loss":
-        check_token_weights(script, call.trainer)
+    check_token_weights(script, call.trainer)
 
 
 def check_token_weights(script: Script, trainer: Any) -> None:
@@ -82,7 +79,7 @@ def check_token_weights(script: Script, trainer: Any) -> None:
 
 
 def check_last_step(script: Script, loader: Any, schedule: Schedule) -> None:
-    if script.edition == 1 or script.form != "loss" or drops_last(loader):
+    if script.form != "loss" or drops_last(loader):
         return
     has_plain_batches = sampler_of(loader) is not loader.batch_sampler
     if has_plain_batches and drops_short_step(script, loader, schedule.steps_per_pass):
@@ -151,9 +148,6 @@ def counts_tokens(trainer: Any) -> bool:
 def report_unsupported(script: Script, call: TrainerCall) -> None:
     """Refuses or warns of the features that the script's form does not run."""
     trainer = call.trainer
-    if script.edition == 1:
-        first_edition.warn_of_unused(script, trainer)
-        return
     for name, change in REFUSED_ARGUMENTS.items():
         if call.options.get(name) or getattr(trainer.args, name, None):
             script.refuse_unless_accepted(name, f"{name} has no effect: {change}")

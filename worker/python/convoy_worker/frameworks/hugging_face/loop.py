@@ -311,7 +311,7 @@ def length_of_pass(script: Script, trainer: Any, schedule: Schedule) -> tuple[in
 
 def has_moved_evaluations(script: Script, trainer: Any, schedule: Schedule) -> bool:
     """Whether the spec asks for evaluations at other steps than the Trainer does."""
-    if not evaluates(script, trainer):
+    if not evaluates(trainer):
         return False
     steps_per_pass, _ = length_of_pass(script, trainer, schedule)
     interval = schedule.evaluation_interval or steps_per_pass

@@ -49,9 +49,9 @@ def adapt(script: Script, call: TrainerCall, train_loader: Any) -> None:
         loss=form.loss,
         optimizer=form.optimizer,
     )
-    if evaluates(script, trainer):
+    if evaluates(trainer):
         loader = trainer.get_eval_dataloader()
-        if is_streamed(loader) and script.edition > 1:
+        if is_streamed(loader):
             loader = streams.validation_loader(
                 script, unwrapped(loader), lambda feature: require_step_form([feature])
             )
@@ -108,9 +108,7 @@ class LossForm:
             model.gradient_checkpointing_enable(self.trainer.args.gradient_checkpointing_kwargs)
         dtype = AUTOCAST_TYPES.get(self.script.training["precision"])
         # The Trainer ignores `fp16` on a CPU.
-        is_ignored = (
-            dtype == torch.float16 and self.device_type == "cpu" and self.script.edition > 1
-        )
+        is_ignored = dtype == torch.float16 and self.device_type == "cpu"
         if dtype and not is_ignored:
             # Disable the cast cache: a weight that was cast in a pass without gradients would stay
             # cached, without its gradient, for the whole data shard.
@@ -132,26 +130,21 @@ class LossForm:
         # reached through a global Trainer.
         self.script.ignored_objects.append(trainer.lr_scheduler)
         if callable(getattr(trainer.optimizer, "train", None)):
+            need("python.form", "step")
             raise ScriptError(
                 f"{type(trainer.optimizer).__name__} is not supported because it changes the "
                 "weights for each evaluation",
-                hint=self.cure("choose another --optim"),
+                hint=STEP_CURE,
                 code=Code.UNSUPPORTED_FEATURE,
             )
         if type(trainer.lr_scheduler).__name__ == "GreedyLR":
+            need("python.form", "step")
             raise ScriptError(
                 "Convoy does not support GreedyLR",
-                hint=self.cure("choose another --lr_scheduler_type, such as reduce_lr_on_plateau"),
+                hint=STEP_CURE,
                 code=Code.UNSUPPORTED_FEATURE,
             )
         return trainer.optimizer, schedule_options(trainer)
-
-    def cure(self, in_first_edition: str) -> str:
-        """The hint for a feature that only the "step" form has."""
-        if self.script.edition == 1:
-            return in_first_edition
-        need("python.form", "step")
-        return STEP_CURE
 
     def set_position(self, steps: int) -> None:
         """Updates the Trainer's progress, which a subclass may use to schedule its loss."""

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import transformers
 
 from convoy_worker.frameworks.recipe import Recipe, batch_count, batches_per_device, sampler_of
-from convoy_worker.process.errors import Code, ScriptError
+from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
@@ -83,10 +83,9 @@ def resumed_steps(call: TrainerCall, steps: int) -> int:
     return resumed
 
 
-def evaluates(script: Script, trainer: Any) -> bool:
-    """Whether the job has validation metrics. Edition 1 ignores `eval_strategy="no"`."""
-    is_wanted = script.edition == 1 or trainer.args.eval_strategy != "no"
-    return is_wanted and trainer.eval_dataset is not None
+def evaluates(trainer: Any) -> bool:
+    """Whether the job has validation metrics."""
+    return trainer.args.eval_strategy != "no" and trainer.eval_dataset is not None
 
 
 def declare_recipe(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule) -> None:
@@ -112,19 +111,18 @@ def declare_recipe(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule
     if recipe.script.form == "loss":
         clips = arguments.max_grad_norm is not None and arguments.max_grad_norm > 0
         recipe.declare_optional("python.clip_norm", arguments.max_grad_norm if clips else None)
-    if arguments.metric_for_best_model and evaluates(recipe.script, trainer):
+    if arguments.metric_for_best_model and evaluates(trainer):
         declare_best_model(recipe, arguments)
     if recipe.script.form == "loss":
         declare_patience(recipe, trainer.callback_handler.callbacks)
-    if recipe.script.edition > 1:
-        suggest_kept_checkpoints(recipe.script, arguments, schedule)
+    suggest_kept_checkpoints(recipe.script, arguments, schedule)
 
 
 def declare_length(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule) -> None:
     script = recipe.script
     steps = schedule.steps - schedule.first_step
     interval = schedule.evaluation_interval
-    if script.edition > 1 and may_drop_batches(trainer, loader, schedule):
+    if may_drop_batches(trainer, loader, schedule):
         # Count in steps, which keeps the Trainer's length and its learning rates.
         recipe.declare("training.steps", steps)
         recipe.declare("training.evaluate_every_steps", interval or schedule.steps_per_pass)
@@ -147,7 +145,7 @@ def report_resumption(script: Script, trainer: Any, schedule: Schedule) -> None:
             "order starts from its beginning",
             "or resume from a checkpoint that was saved at the end of an epoch",
         )
-    if evaluates(script, trainer) and schedule.starts_between_evaluations():
+    if evaluates(trainer) and schedule.starts_between_evaluations():
         script.refuse_unless_accepted(
             "resume_from_checkpoint",
             f"the checkpoint's step {schedule.first_step} is between two evaluations, and Convoy "
@@ -170,7 +168,7 @@ def drops_last(loader: Any) -> bool:
 def declare_best_model(recipe: Recipe, arguments: Any) -> None:
     metric = metric_name(arguments.metric_for_best_model)
     recipe.declare_ranking(metric, arguments.greater_is_better)
-    if recipe.script.edition > 1 and arguments.load_best_model_at_end:
+    if arguments.load_best_model_at_end:
         recipe.declare("python.load_best", True)
 
 
@@ -181,10 +179,6 @@ def declare_patience(recipe: Recipe, callbacks: list[Any]) -> None:
     recipe.declare_optional(
         "training.patience", stopper.early_stopping_patience if stopper else None
     )
-    if stopper and stopper.early_stopping_threshold:
-        recipe.script.warn(
-            Code.CHANGED_TRAINING, "early_stopping_threshold has no effect: any improvement counts"
-        )
 
 
 def suggest_kept_checkpoints(script: Script, arguments: Any, schedule: Schedule) -> None:

@@ -57,7 +57,7 @@ def adapt(script: Script, call: TrainerCall, loader: Any, schedule: Schedule) ->
     if script.has_sampler and sampler is loader.batch_sampler and accumulation > 1:
         script.functions["sampler"] = lambda _dataset: StepSampler(sampler, accumulation)
     script.wants_to_stop = lambda state: state["loop"].stops_early()
-    if evaluates(script, trainer):
+    if evaluates(trainer):
         script.step_metrics = lambda state: state["record"].metrics
         script.sample_metrics = lambda state: state["loop"].sample_metrics()
         script.step_validation_samples = count_samples(trainer.eval_dataset)

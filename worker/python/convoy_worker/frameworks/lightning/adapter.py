@@ -26,13 +26,12 @@ from convoy_worker import patches
 from convoy_worker.data.pipelines.reading import is_streamed
 from convoy_worker.frameworks.lightning import hooks, loaders
 from convoy_worker.frameworks.lightning.discovery import Builders, Discovery
-from convoy_worker.frameworks.lightning.hooks import as_list, call_step, overrides
+from convoy_worker.frameworks.lightning.hooks import call_step, overrides
 from convoy_worker.frameworks.lightning.loaders import TRAINING_HOOK, VALIDATION_HOOK, Split
 from convoy_worker.frameworks.lightning.logs import Logs
 from convoy_worker.frameworks.lightning.optimizers import parse_automatic
 from convoy_worker.frameworks.lightning.trainer import LoneStrategy, Trainer, rank_trainer
 from convoy_worker.frameworks.lightning.unsupported import (
-    can_use_step_form,
     explaining_missing_logger,
     require_step_form,
 )
@@ -80,7 +79,7 @@ class Adapter:
                 "the spec's [data] replaces any LightningDataModule, train_dataloader() and "
                 "val_dataloader()"
             )
-        if not can_use_step_form(script):
+        if not script.is_main:
             script.notes.append(
                 "Convoy does not run Lightning's Trainer or callbacks, and batch_idx is always 0 "
                 "in validation_step"
@@ -137,11 +136,6 @@ class Adapter:
         self.set_up(module)
         module.configure_model()
         self.check_training_step(module)
-        # In later editions, `set_up` has refused that hook.
-        if self.script.edition == 1 and overrides(module, "configure_callbacks"):
-            callbacks = as_list(module.configure_callbacks())
-            names = [type(callback).__name__ for callback in callbacks]
-            self.script.warn_of("these callbacks are not run", names)
         return module
 
     def check_training_step(self, module: Any) -> None:
@@ -193,7 +187,7 @@ class Adapter:
             return Split(given, collate)
         if loader is None:
             return None
-        if is_streamed(loader) and not can_use_step_form(self.script):
+        if is_streamed(loader) and not self.script.is_main:
             # `Datasets` takes it apart, as for a script without Lightning.
             return Split(loader, self.collate)
         loader = loaders.replace_stream(self.script, loader, hook)
@@ -384,7 +378,7 @@ class Adapter:
             module.trainer.callback_metrics = tensors
             # This runs the hook, whose `self.log` calls go to `self.logs.validation_values`.
             changed = end_validation(module, self.records, self.module_metrics)
-            if changed and can_use_step_form(self.script):
+            if changed and self.script.is_main:
                 require_step_form(f"on_validation_epoch_end() changes {changed[0]}")
             self.script.refuse_all(
                 "unsaved_attributes",

@@ -1,5 +1,5 @@
-"""Decides whether a Lightning script of edition 2 needs the "step" form, in which its real Trainer
-runs. The faster "loss" form has only a stand-in, which runs no callbacks and few hooks.
+"""Decides whether a Lightning script needs the "step" form, in which its real Trainer runs.
+The faster "loss" form has only a stand-in, which runs no callbacks and few hooks.
 
 Some reasons are guessed from the module's source. A needless "step" form costs only speed, and the
 checks of the "loss" form refuse what the guess misses.
@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from convoy_worker.frameworks.lightning import callbacks, hooks
-from convoy_worker.frameworks.lightning.recipe import LightningRecipe, devices_per_node, node_count
+from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
 from convoy_worker.frameworks.lightning.unsupported import require_step_form
 from convoy_worker.frameworks.recipe import (
     Recipe,
@@ -77,21 +77,6 @@ def check_loss_form(script: Script, call: TrainerCall) -> None:
         reasons += source_reasons(owner, call)
     if reasons:
         require_step_form(reasons[0])
-
-
-def refuse_loop_features(script: Script, call: TrainerCall) -> None:
-    """For a spec with [data], with which the Trainer's own loop can't run."""
-    module = uncompiled(call.arguments["model"])
-    for reason in [*setting_reasons(call, module), *callback_reasons(call.trainer, module)]:
-        script.refuse_unless_accepted(
-            "data",
-            f"the Trainer's own loop does not run with [data], but {reason}",
-            "let the script load its own data, and write a new spec with `convoy new`",
-        )
-    # The other settings are declared with the training loader, which such a job does not have.
-    recipe = LightningRecipe(Recipe(script), call, module)
-    recipe.declare_length(steps_per_pass=None)
-    recipe.declare_update()
 
 
 def check_last_step(script: Script, call: TrainerCall, loader: Any) -> None:

@@ -1,8 +1,8 @@
 """Connects a LightningModule to the functions that Convoy calls in a script.
 
 Automatic optimization uses the "loss" form, in which Convoy updates the weights. Manual
-optimization uses the "step" form, in which the script does. In edition 2, that form runs the real
-Trainer of a script that calls `fit()`, and `choice` requires it wherever the other would differ.
+optimization uses the "step" form, in which the script does. That form runs the real Trainer of a
+script that calls `fit()`, and `choice` requires it wherever the other would differ.
 """
 
 import os
@@ -10,12 +10,11 @@ import os
 import torch
 
 from convoy_worker.frameworks.lightning.adapter import Adapter
-from convoy_worker.frameworks.lightning.choice import check_loss_form, refuse_loop_features
+from convoy_worker.frameworks.lightning.choice import check_loss_form
 from convoy_worker.frameworks.lightning.loop.adapter import LoopAdapter
 from convoy_worker.frameworks.lightning.main import MainAdapter
 from convoy_worker.frameworks.lightning.manual import ManualOptimization
 from convoy_worker.frameworks.lightning.refusals import refuse_unsupported_settings
-from convoy_worker.frameworks.lightning.unsupported import can_use_step_form
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
@@ -28,16 +27,13 @@ MAX_SCRIPT_SEED = 2**32 - 1
 def adapt(script: Script) -> None:
     """Adds the functions to `script`. Its own optional functions take precedence over hooks."""
     call = script.trainer_call
-    if call and script.edition > 1:
+    if call:
         refuse_unsupported_settings(script, call)
         suggest_seed()
-    if call and can_use_step_form(script):
         if script.form == "step":
             LoopAdapter(script, call).install()
             return
         check_loss_form(script, call)
-    elif call and script.follows_trainer:
-        refuse_loop_features(script, call)
     adapter = MainAdapter(script, call) if call else Adapter(script)
     functions = script.functions
     # Even without a Trainer, the module's hooks may supply the data and the optimizer.

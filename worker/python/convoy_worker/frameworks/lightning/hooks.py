@@ -107,9 +107,6 @@ def training_hooks_not_run(owner: Any, form: str) -> list[str]:
 def report_hooks_not_run(script: Script, owner: Any) -> None:
     problem = f"these hooks of {type(owner).__name__} are not run"
     names = hooks_not_run(owner, script.form)
-    if script.edition == 1:
-        script.warn_of(problem, [describe_hook(script, name) for name in names])
-        return
     refused = training_hooks_not_run(owner, script.form)
     for name in refused:
         change = f"{type(owner).__name__}.{describe_hook(script, name)} is not run"

@@ -2,8 +2,8 @@
 Convoy forms the batches itself, so it refuses or warns of a loader's other settings.
 
 By default, Convoy takes every sample once per epoch, in its own order. It uses the training
-loader's sampler only if the spec sets `python.sampler` (`script.has_sampler`). In edition 2, a
-Trainer that does not shuffle asks for that key too.
+loader's sampler only if the spec sets `python.sampler` (`script.has_sampler`). A Trainer that does
+not shuffle asks for that key too.
 """
 
 from collections.abc import Callable
@@ -16,7 +16,7 @@ from convoy_worker.data.pipelines.reading import is_streamed, sets_seeds
 from convoy_worker.frameworks import streams
 from convoy_worker.frameworks.lightning.hooks import as_list, overrides
 from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
-from convoy_worker.frameworks.lightning.unsupported import can_use_step_form, require_step_form
+from convoy_worker.frameworks.lightning.unsupported import require_step_form
 from convoy_worker.frameworks.recipe import Recipe, sampler_of
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
@@ -44,7 +44,7 @@ def call_loader_hook(script: Script, owner: Any, hook: str) -> "data.DataLoader[
     if not loaders:
         return None
     if len(loaders) > 1 or not is_loader(loaders[0]):
-        if hook == VALIDATION_HOOK and can_use_step_form(script):
+        if hook == VALIDATION_HOOK and script.is_main:
             require_step_form(f"{hook}() does not return one DataLoader")
         raise ScriptError(
             f"{hook}() must return one DataLoader",
@@ -111,10 +111,9 @@ def read_loader(script: Script, loader: "data.DataLoader[Any]", hook: str) -> Sp
 
 
 def trainer_keeps_order(script: Script, loader: "data.DataLoader[Any]") -> bool:
-    """Always False in edition 1, whose jobs shuffle anyway."""
     call = script.trainer_call
     sampler = sampler_of(loader)
-    if not (call and script.follows_trainer and takes_each_sample_once(sampler, loader.dataset)):
+    if not (call and takes_each_sample_once(sampler, loader.dataset)):
         return False
     if call.options.get("overfit_batches"):
         return True
@@ -141,7 +140,7 @@ def check_settings(script: Script, loader: "data.DataLoader[Any]", hook: str) ->
     check_worker_init(script, loader, hook)
     is_sequential = type(sampler_of(loader)) is data.SequentialSampler
     # With a Trainer, `trainer_keeps_order` decides.
-    if hook == TRAINING_HOOK and is_sequential and not script.is_main and script.edition > 1:
+    if hook == TRAINING_HOOK and is_sequential and not script.is_main:
         script.refuse_unless_accepted(
             "unshuffled_data",
             f"{hook}() does not shuffle, but Convoy does",
@@ -152,7 +151,7 @@ def check_settings(script: Script, loader: "data.DataLoader[Any]", hook: str) ->
         return
     sampler = sampler_of(loader)
     if not takes_each_sample_once(sampler, loader.dataset):
-        if hook == VALIDATION_HOOK and can_use_step_form(script):
+        if hook == VALIDATION_HOOK and script.is_main:
             require_step_form(f"{hook}() has a {type(sampler).__name__}")
         name, cure = "validation_sampler", "select or repeat samples with Subset"
         if hook == TRAINING_HOOK:

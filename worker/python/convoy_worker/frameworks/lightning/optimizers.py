@@ -6,7 +6,7 @@ import torch
 
 from convoy_worker.frameworks.lightning.callbacks import names_validation
 from convoy_worker.frameworks.lightning.hooks import as_list, overrides
-from convoy_worker.frameworks.lightning.unsupported import can_use_step_form, require_step_form
+from convoy_worker.frameworks.lightning.unsupported import require_step_form
 from convoy_worker.frameworks.lightning.validation import metric_name
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.script.script import Script
@@ -62,7 +62,7 @@ def parse_scheduler(script: Script, given: Any, monitor: str | None) -> dict[str
         needs_loop = options["interval"] == "step" or not names_validation(options["monitor"] or "")
     else:
         needs_loop = isinstance(given, dict) and bool(given.get("reduce_on_plateau"))
-    if needs_loop and can_use_step_form(script):
+    if needs_loop and script.is_main:
         require_step_form(f"the {type(options['scheduler']).__name__} follows a metric")
     if needs_loop and not is_plateau:
         script.refuse_unless_accepted(

@@ -1,5 +1,5 @@
-"""The settings of a Trainer that change its training, and that neither form can run. A spec of
-edition 2 must accept them by name.
+"""The settings of a Trainer that change its training, and that neither form can run. A spec must
+accept them by name.
 """
 
 from typing import Any

@@ -7,12 +7,6 @@ from typing import NoReturn
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.process.tracebacks import find_job_line
-from convoy_worker.script.script import Script
-
-
-def can_use_step_form(script: Script) -> bool:
-    """Whether that form runs the real Trainer, which needs the script's own loaders."""
-    return script.follows_trainer and not script.has_data
 
 
 def require_step_form(reason: str) -> NoReturn:

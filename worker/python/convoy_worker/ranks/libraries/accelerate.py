@@ -21,10 +21,9 @@ from torch.utils._pytree import tree_map_only
 from convoy_worker import patches
 from convoy_worker.distributed.process_group import refuse
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.process.errors import Code
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import calling_line
 from convoy_worker.ranks.evaluation import EvaluationLockstep
-from convoy_worker.ranks.libraries import editions
 from convoy_worker.ranks.libraries.variables import keep_per_rank
 
 SUPPORTED_TYPES = ("NO", "MULTI_CPU", "MULTI_GPU")
@@ -132,7 +131,7 @@ def updating_after_pass(count_batch: Callable[..., None]) -> Callable[..., None]
     @functools.wraps(count_batch)
     def count_or_update(accelerator: Any, *arguments: Any, **options: Any) -> None:
         rank = Rank.current
-        ends_pass = rank.is_in_step and rank.ends_pass and not editions.is_first_edition()
+        ends_pass = rank.is_in_step and rank.ends_pass
         if ends_pass and accelerator.gradient_state.sync_with_dataloader:
             accelerator.step = 0
             accelerator.gradient_state._set_sync_gradients(True)
@@ -144,7 +143,7 @@ def updating_after_pass(count_batch: Callable[..., None]) -> Callable[..., None]
 
 def is_local_main_process(_state: object) -> bool:
     """Any rank may be the only one on its machine, so each may have to download in `setup()`."""
-    return Rank.current.index == 0 or not Rank.current.is_in_step or editions.is_first_edition()
+    return Rank.current.index == 0 or not Rank.current.is_in_step
 
 
 def on_own_device(construct: Callable[..., None]) -> Callable[..., None]:
@@ -156,8 +155,7 @@ def on_own_device(construct: Callable[..., None]) -> Callable[..., None]:
             # Otherwise Accelerate would choose the number of threads by the machine's cores.
             os.environ.setdefault("OMP_NUM_THREADS", str(torch.get_num_threads()))
             options.pop("backend", None)
-            has_cpu_ranks = Rank.world.device.type == "cpu" and Rank.world.size > 1
-            if has_cpu_ranks and not editions.is_first_edition():
+            if Rank.world.device.type == "cpu" and Rank.world.size > 1:
                 cpu = True
         construct(state, cpu, **options)
 
@@ -171,8 +169,6 @@ def registering(construct: Callable[..., None]) -> Callable[..., None]:
         kind = accelerator.distributed_type.name
         if kind not in SUPPORTED_TYPES:
             refuse(f"Accelerate's {kind}", "remove its plugin, so that Accelerate uses DDP")
-        if kind == "NO" and not Visibility.hides_ranks:
-            editions.warn_of_one_process("Accelerate")
         if Rank.current.is_in_setup:
             Rank.current.library_parts.append(Accelerator(accelerator))
 
@@ -195,12 +191,12 @@ def report_foreign(accelerator: Any) -> None:
     """Reports an Accelerator that the current rank's `setup()` did not create."""
     if accelerator.gradient_accumulation_steps > 1 or accelerator.scaler:
         unsaved = "GradScaler" if accelerator.scaler else "count of accumulated steps"
-        editions.report_unsaved(
+        raise ScriptError(
             f"{calling_line(Rank.world.script)}: this rank's setup() did not create the "
             f"Accelerator, so its {unsaved} can't be saved",
-            OWN_ACCELERATOR_CURE,
+            hint=OWN_ACCELERATOR_CURE,
+            code=Code.UNSAVED_STATE,
         )
-        return
     Rank.world.warn(
         Code.MACHINE_RESOURCES,
         "an Accelerator that setup() did not create keeps the models of all ranks in memory",

@@ -1,6 +1,5 @@
 """Supports Lightning's `Fabric` in a script of the "step" form. Each rank sees itself as a node
-with one device, started by torchrun, whatever hardware the script asks for. For the exception, see
-`editions`.
+with one device, started by torchrun, whatever hardware the script asks for.
 """
 
 import functools
@@ -14,8 +13,8 @@ import torch
 from convoy_worker import patches
 from convoy_worker.distributed.process_group import refuse
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import calling_line
-from convoy_worker.ranks.libraries import editions
 from convoy_worker.ranks.libraries.variables import RankVariable, keep_per_rank
 
 KEPT_STRATEGIES = ("auto", "ddp", "ddp_find_unused_parameters_true")
@@ -64,24 +63,11 @@ def for_own_rank(construct: Callable[..., None], package: str) -> Callable[..., 
         # Otherwise `launch` would choose the number of threads by the machine's cores.
         os.environ.setdefault("OMP_NUM_THREADS", str(torch.get_num_threads()))
         keep_default_dtype_per_rank()
-        if editions.is_first_edition() and asks_for_one_process(options, package):
-            editions.warn_of_one_process("Fabric")
-        else:
-            options |= hardware_of_rank(options, package)
+        options |= hardware_of_rank(options, package)
         construct(fabric, **options)
         register(Fabric(fabric))
 
     return construct_for_rank
-
-
-def asks_for_one_process(options: dict[str, Any], package: str) -> bool:
-    """Whether Fabric would use a single device, given that a worker has only one."""
-    strategy = options.get("strategy", "auto")
-    if strategy != "auto":
-        single = sys.modules[f"{package}.strategies"].SingleDeviceStrategy
-        return strategy == "single_device" or isinstance(strategy, single)
-    has_one_device = options.get("devices", "auto") in ("auto", 1, "1", -1, "-1", [0])
-    return has_one_device and options.get("num_nodes", 1) == 1
 
 
 def hardware_of_rank(options: dict[str, Any], package: str) -> dict[str, Any]:
@@ -138,8 +124,9 @@ def register(part: Fabric) -> None:
     if Rank.current.is_in_setup:
         Rank.current.library_parts.append(part)
     elif part.scaler:
-        editions.report_unsaved(
+        raise ScriptError(
             f"{calling_line(Rank.world.script)}: this Fabric is created outside setup(), so its "
             "GradScaler can't be saved",
-            "create the Fabric in setup(), and add it to the dict that it returns",
+            hint="create the Fabric in setup(), and add it to the dict that it returns",
+            code=Code.UNSAVED_STATE,
         )

@@ -28,7 +28,7 @@ class LibraryState:
             path for path, value in others.items() if is_prepared_scheduler(value)
         ]
         # The restored state of the scheduler inside each prepared one, by the path of the former.
-        # Checkpoints of edition 1 lack it in the shared part.
+        # Stored checkpoints may lack it in the shared part.
         self.schedules: dict[str, Any] = {}
 
     def objects(self) -> list[Any]:

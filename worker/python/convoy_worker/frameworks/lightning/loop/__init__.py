@@ -1,1 +1,1 @@
-"""Runs a script's real Trainer, for the "step" form of edition 2. Start reading at `adapter`."""
+"""Runs a script's real Trainer, for the "step" form. Start reading at `adapter`."""
