@@ -25,15 +25,18 @@ def import_script(
     classes: int | None,
     data_shards: int,
     raw_samples: tuple[list[int], int] | None = None,
+    plans_all_draws: bool = False,
 ) -> LossReplica | RankReplica:
     """Imports the script that the job spec names, and returns this worker's *replica* of it.
 
     With `has_ranks`, each of the `data_shards` (the fixed parts of a batch) acts as one
     `torch.distributed` rank. `classes` is the number of classes, and is given only if the data
     comes from Convoy's own readers. With `python.decode`, `raw_samples` are the sizes of the
-    training sources and of the test split.
+    training sources and of the test split. `plans_all_draws` means that the job trains on a short
+    last batch.
     """
     spec = json.loads(spec_json)
+    spec["training"]["plans_all_draws"] = plans_all_draws
     if raw_samples:
         spec["data"]["samples"] = raw_samples
     replica_type = RankReplica if has_ranks else LossReplica

@@ -223,7 +223,16 @@ fn import_script(
         (sources, raw.estimated_samples(Split::Test))
     });
     let (has_ranks, shards) = (spec.has_ranks(), spec.data_shards());
-    calls::import_script(json, has_ranks, on_gpu, classes, shards, raw_samples).map(Arc::new)
+    let replica = calls::import_script(
+        json,
+        has_ranks,
+        on_gpu,
+        classes,
+        shards,
+        raw_samples,
+        spec.plans_all_draws(),
+    )?;
+    Ok(Arc::new(replica))
 }
 
 fn select_used_columns(data: &RawData, replica: &Replica) -> Result<(), EngineError> {

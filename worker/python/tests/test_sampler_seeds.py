@@ -50,9 +50,10 @@ def first_pass(create, seed_of_rank, clock):
     Rank(0, []).activate()
     log = WarningLog()
     script = types.SimpleNamespace(
-        has_ranks=True, runs_trainer_loop=False, training={}, call=call, warn=log.warn, notes=[]
+        has_ranks=True, runs_trainer_loop=False, call=call, warn=log.warn, notes=[]
     )
-    sampler = Sampler(script, DATASET, {"seed": 7, "global_batch": RANKS * SHARD_SIZE}, RANKS)
+    training = {"seed": 7, "global_batch": RANKS * SHARD_SIZE, "plans_all_draws": False}
+    sampler = Sampler(script, DATASET, training, RANKS)
     assert not log.warnings, log.warnings
     return [list(keys) for keys in sampler.batches(0)]
 

@@ -35,7 +35,7 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.script.attributes import Attributes, Snapshot, differences
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
-from convoy_worker.script.stated_batch import keeps_short_batch, stated_loader_batch
+from convoy_worker.script.stated_batch import stated_loader_batch
 
 # Cache the current pass and the next one, whose first batches are prefetched.
 CACHED_PASSES = 2
@@ -61,6 +61,7 @@ class Sampler:
         self.seed: int = training["seed"]
         self.data_shards = data_shards
         self.shard_size: int = training["global_batch"] // data_shards
+        self.keeps_short_batch: bool = training["plans_all_draws"]
         # Whether the sampler has no length and still had draws left at the end of a pass.
         # `list_batches` sets this each time that it runs.
         self.is_cut_off = False
@@ -73,7 +74,7 @@ class Sampler:
         first_pass = self.list_pass(0)
         drawn = sum(map(len, first_pass))
         has_full_shards = all(len(keys) == self.shard_size for keys in first_pass[:-data_shards])
-        self.is_flat = keeps_short_batch(script) and has_full_shards and drawn > 0
+        self.is_flat = self.keeps_short_batch and has_full_shards and drawn > 0
         if len(first_pass) < data_shards and not self.is_flat:
             raise ScriptError(
                 f"the sampler draws {drawn} samples in full batches, too few for a step of "
@@ -371,7 +372,7 @@ class Sampler:
 
     def without_short_end(self, batches: list[Keys]) -> list[Keys]:
         """Drops an incomplete last batch, unless the job trains on it."""
-        if keeps_short_batch(self.script) or not batches or len(batches[-1]) == self.shard_size:
+        if self.keeps_short_batch or not batches or len(batches[-1]) == self.shard_size:
             return batches
         return batches[:-1]
 

@@ -75,6 +75,7 @@ functions! {
             classes: Option<u32>,
             data_shards: u32,
             raw_samples: Option<(Vec<u64>, u64)>,
+            plans_all_draws: bool,
         ) -> Replica;
         fn finish_script(spec_json: String, result_json: String, on_gpu: bool) -> i64;
         fn create_checks(replica: &Replica) -> Checks;
