@@ -15,7 +15,7 @@ use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report as WireReport;
 use convoy_wire as common_wire;
 
-use crate::replica::{Checkpoint, EvaluationReport, WrittenSlice};
+use crate::replica::{Checkpoint, EvaluationReport, Writers, WrittenSlice};
 
 pub(crate) use numerics::{fingerprint, loaded, shard_digest, state_digest};
 pub(crate) use progress::{
@@ -42,6 +42,10 @@ pub(crate) fn failed(failure: &Diagnostic, is_script_fault: bool) -> WireReport 
 }
 
 pub(crate) fn slice_written(written: WrittenSlice) -> WireReport {
+    let copy_ranks = match &written.writers {
+        Writers::AllRanks | Writers::Alone => Vec::new(),
+        Writers::Copies(ranks) => ranks.iter().map(|rank| rank.0).collect(),
+    };
     WireReport::SliceWritten(v1::SliceWritten {
         generation: written.generation.0,
         attempt: Some(common_wire::attempt(written.attempt)),
@@ -56,8 +60,8 @@ pub(crate) fn slice_written(written: WrittenSlice) -> WireReport {
         weights_sha256: written.weights_sha256.to_vec(),
         folder: written.folder.to_string_lossy().into_owned(),
         r#final: written.is_final,
-        copy_ranks: written.copy_ranks.iter().map(|rank| rank.0).collect(),
-        is_whole: written.is_whole,
+        copy_ranks,
+        is_whole: matches!(written.writers, Writers::Alone),
     })
 }
 

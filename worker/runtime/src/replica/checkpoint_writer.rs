@@ -55,15 +55,23 @@ impl From<SaveError> for Event {
     }
 }
 
+/// Which workers write a checkpoint.
+#[derive(Clone, Debug)]
+pub(crate) enum Writers {
+    /// Each rank writes its own slice into a shared folder.
+    AllRanks,
+    /// This worker writes the whole checkpoint into a shared folder.
+    Alone,
+    /// These ranks each write a full copy, since there is no shared folder.
+    Copies(Vec<Rank>),
+}
+
 /// Writes a job's checkpoints, one at a time.
 pub(super) struct CheckpointWriter {
     root: PathBuf,
     job: JobId,
     attempt: Attempt,
-    /// The ranks that each write a full copy. Empty if each rank writes only its own slice.
-    copy_ranks: Vec<Rank>,
-    /// Whether this worker writes alone into a shared folder.
-    is_whole: bool,
+    writers: Writers,
     /// Metadata that describes how to use the model, stored in each slice.
     metadata: BTreeMap<String, String>,
     /// The group's version decides what slices include of `metadata`, since both copies of a
@@ -99,8 +107,7 @@ struct SliceTask {
     folder: PathBuf,
     identity: SliceIdentity,
     is_final: bool,
-    copy_ranks: Vec<Rank>,
-    is_whole: bool,
+    writers: Writers,
     metadata: BTreeMap<String, String>,
 }
 
@@ -125,8 +132,7 @@ impl CheckpointWriter {
             root,
             job,
             attempt: Attempt::default(),
-            copy_ranks: Vec::new(),
-            is_whole: false,
+            writers: Writers::AllRanks,
             metadata: BTreeMap::new(),
             version: GroupVersion::NEWEST,
             restored_step: None,
@@ -146,9 +152,9 @@ impl CheckpointWriter {
         slice_len: impl FnOnce(Rank, u32) -> usize,
     ) -> Result<(), SaveError> {
         self.attempt = attempt;
-        self.copy_ranks = match storage_mode {
-            StorageMode::SharedFolder => Vec::new(),
-            StorageMode::Copies(ranks) => ranks.to_vec(),
+        self.writers = match storage_mode {
+            StorageMode::SharedFolder => Writers::AllRanks,
+            StorageMode::Copies(ranks) => Writers::Copies(ranks.to_vec()),
         };
         self.restored_step = None;
         self.own_slice = storage_mode.slice_of(rank, world_size);
@@ -169,10 +175,10 @@ impl CheckpointWriter {
     /// checkpoints.
     pub(super) fn write_alone(&mut self, attempt: Attempt, rank: Rank) {
         self.attempt = attempt;
-        self.is_whole = self.copy_ranks.is_empty();
-        if !self.is_whole {
-            self.copy_ranks = vec![rank];
-        }
+        self.writers = match self.writers {
+            Writers::AllRanks | Writers::Alone => Writers::Alone,
+            Writers::Copies(_) => Writers::Copies(vec![rank]),
+        };
         self.own_slice = Some((Rank(0), 1));
     }
 
@@ -226,8 +232,7 @@ impl CheckpointWriter {
             folder: checkpoint_folder(&self.root, &self.job, step),
             identity,
             is_final: due.is_final,
-            copy_ranks: self.copy_ranks.clone(),
-            is_whole: self.is_whole,
+            writers: self.writers.clone(),
             metadata: self.slice_metadata(),
         };
         let label = format!("rank {rank}'s part of the checkpoint of step {step}");
@@ -320,8 +325,7 @@ fn write_with_retry(
         folder,
         identity,
         is_final,
-        copy_ranks,
-        is_whole,
+        writers,
         metadata,
     } = slice;
     let record = loop {
@@ -355,7 +359,6 @@ fn write_with_retry(
         weights_sha256: content.weights_sha256,
         folder,
         is_final,
-        copy_ranks,
-        is_whole,
+        writers,
     }))
 }

@@ -59,7 +59,7 @@ use convoy_checkpoint::SliceRecord;
 use convoy_collective::{AbortHandle, GpuTimeouts, RingListener, WorkerGpus};
 use convoy_common::best::RankingMetric;
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_common::ids::{Attempt, EpochIndex, Generation, Rank, StepIndex, WorkerRef};
+use convoy_common::ids::{Attempt, EpochIndex, Generation, StepIndex, WorkerRef};
 use convoy_common::metrics::Metric;
 use convoy_common::spec::JobSpec;
 use convoy_data::Fingerprint;
@@ -70,6 +70,7 @@ use convoy_proto::v1;
 use tokio::sync::{mpsc, watch};
 
 use background::Background;
+pub(crate) use checkpoint_writer::Writers;
 pub(crate) use consistency::{ShardDigestReport, StateDigestReport};
 use epoch_end::EpochEnd;
 use events::{EventQueue, EventSender, WeakEventQueue};
@@ -194,10 +195,7 @@ pub(crate) struct WrittenSlice {
     pub(crate) weights_sha256: [u8; 32],
     pub(crate) folder: PathBuf,
     pub(crate) is_final: bool,
-    /// The ranks that each write a full copy. Empty if each rank writes only its own slice.
-    pub(crate) copy_ranks: Vec<Rank>,
-    /// Whether the slice is a whole checkpoint in a shared folder.
-    pub(crate) is_whole: bool,
+    pub(crate) writers: Writers,
 }
 
 /// The handle to the thread.
