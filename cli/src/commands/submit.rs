@@ -112,11 +112,8 @@ fn submit_with(
             ControlFlow::Continue(lineage) => lineage,
             ControlFlow::Break(code) => return Ok(code),
         };
-        check_local_data(
-            original_spec,
-            &folder,
-            spec.inputs.contains_key(&InputKind::Data),
-        )?;
+        let is_uploaded = spec.inputs.contains_key(&InputKind::Data);
+        check_local_data(original_spec, &folder, is_uploaded)?;
         let workers = TargetWorkers {
             count: arguments.workers.max,
             on_gpus: upload.has_gpus,
