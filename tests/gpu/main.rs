@@ -14,6 +14,7 @@ mod gallery;
 mod gpus;
 mod health;
 mod inference;
+mod kernels;
 mod not_finite;
 mod options;
 mod pixels;

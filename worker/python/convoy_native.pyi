@@ -43,6 +43,25 @@ class Exchange:
     def check(self) -> None:
         """Raises if the group has failed."""
 
+class GpuKernels:
+    """The kernels of `worker/kernels/src/gpu.rs`, which take addresses on a GPU. A part is a
+    tensor's address and dtype, the address of its sums, and its length.
+    """
+
+    def add_gradients(
+        self,
+        stream: int,
+        parts: list[tuple[int, str, int, int]],
+        rounding: tuple[int, float],
+        magnitudes: int | None,
+        is_first: bool,
+    ) -> None:
+        """`rounding` is (scales, limit)."""
+
+    def divide_sums(
+        self, stream: int, parts: list[tuple[int, str, int, int]], divisors: int
+    ) -> None: ...
+
 class ReaderBatch:
     """A batch from Convoy's own readers. Each method fills a tensor of the right size."""
 
@@ -90,6 +109,9 @@ def write_means(
     are_integers: bool,
 ) -> None:
     """Overwrites each gradient with its part of `sums`, divided by its divisor."""
+
+def gpu_kernels(ordinal: int) -> GpuKernels | None:
+    """None unless CONVOY_GPU_KERNELS is 1."""
 
 def bucket_layout(
     sizes: list[int], groups: list[int], on_gpu: bool

@@ -35,15 +35,13 @@ fn compile_shim(lib: &Path) {
         .include(mimalloc)
         .file("shim/all.cpp")
         .compile("convoy_torch_shim");
-    for family in ["fixed_point", "normalise"] {
-        compile_kernels(x86, family, "baseline", &[]);
-    }
+    compile_kernels(x86, "normalise", "baseline", &[]);
     if x86 {
         // The extensions that libtorch requires to report AVX512 capability.
         let avx512 = ["f", "vl", "bw", "dq"].map(|extension| format!("-mavx512{extension}"));
         let flags: Vec<&str> = avx512.iter().map(String::as_str).chain(["-mfma"]).collect();
         let avx2 = ["-mavx2", "-mfma"];
-        for family in ["depthwise", "fixed_point", "normalise", "winograd"] {
+        for family in ["depthwise", "normalise", "winograd"] {
             compile_kernels(x86, family, "avx2", &avx2);
             compile_kernels(x86, family, "avx512", &flags);
         }

@@ -142,7 +142,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("convoy-kernels", &[]),
-    ("convoy-torch", &["convoy-network"]),
+    ("convoy-torch", &["convoy-kernels", "convoy-network"]),
     ("convoy-replay", &["convoy-common"]),
     ("convoy-step", &["convoy-checkpoint", "convoy-common"]),
     (
@@ -223,6 +223,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-common",
             "convoy-data",
             "convoy-engine",
+            "convoy-kernels",
             "convoy-network",
             "convoy-process",
             "convoy-replay",

@@ -4,10 +4,10 @@
 //! `offsets` says where each parameter starts in `sums`, which holds them in reverse order. A
 //! gradient of `None` is absent.
 
+use convoy_kernels::cpu::{self, Rounding};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use crate::kernels::{self, Rounding};
 use crate::tensor::TensorMemory;
 
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
@@ -19,7 +19,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
 /// The largest absolute value of each float32 tensor, or infinity if it contains a NaN.
 #[pyfunction]
 fn magnitudes(tensors: Vec<TensorMemory>) -> Vec<f32> {
-    let magnitude = |tensor: &TensorMemory| kernels::magnitude(tensor.values());
+    let magnitude = |tensor: &TensorMemory| cpu::magnitude(tensor.values());
     tensors.iter().map(magnitude).collect()
 }
 
@@ -50,7 +50,7 @@ fn add_gradients(
             scale: scales[index],
             limit: *limit,
         });
-        kernels::add_gradient(values, part, rounding, is_first);
+        cpu::add_gradient(values, part, rounding, is_first);
     }
     Ok(())
 }
@@ -73,9 +73,9 @@ fn write_means(
         let part = sums[offsets[index]..].get(..means.len());
         let part = part.ok_or_else(too_large)?;
         if are_integers {
-            kernels::scale_integers(part, (1.0 / divisors[index]) as f32, means);
+            cpu::scale_integers(part, (1.0 / divisors[index]) as f32, means);
         } else {
-            kernels::divide_floats(part, divisors[index] as f32, means);
+            cpu::divide_floats(part, divisors[index] as f32, means);
         }
     }
     Ok(())

@@ -3,6 +3,7 @@
 
 use convoy_common::diagnostic::Code;
 use convoy_common::hangs::Work;
+use convoy_kernels::cpu::{self, Rounding};
 use convoy_process::Signal;
 use convoy_step::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};
 use convoy_step::{activity, pauses};
@@ -11,9 +12,9 @@ use pyo3::prelude::*;
 use twox_hash::XxHash3_128;
 
 use crate::exchange::Exchange;
+use crate::gpu_kernels;
 use crate::host_buckets;
 use crate::interface::python_names;
-use crate::kernels::{self, Rounding};
 use crate::link::{GroupBroken, Link};
 use crate::reader_batches::ReaderBatch;
 use crate::stacks::StackChannel;
@@ -21,6 +22,7 @@ use crate::tensor::TensorMemory;
 
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("GroupBroken", module.py().get_type::<GroupBroken>())?;
+    gpu_kernels::register(module)?;
     host_buckets::register(module)?;
     module.add_class::<Exchange>()?;
     module.add_class::<Link>()?;
@@ -43,7 +45,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(to_floats, module)?)
 }
 
-/// See [`kernels::add_gradient`]; `rounding` is `(scale, limit)`.
+/// See [`cpu::add_gradient`]; `rounding` is `(scale, limit)`.
 #[pyfunction]
 fn add_gradient(
     gradient: TensorMemory,
@@ -52,12 +54,12 @@ fn add_gradient(
     is_first: bool,
 ) -> f32 {
     let rounding = rounding.map(|(scale, limit)| Rounding { scale, limit });
-    kernels::add_gradient(gradient.values(), sums.values_mut(), rounding, is_first)
+    cpu::add_gradient(gradient.values(), sums.values_mut(), rounding, is_first)
 }
 
 #[pyfunction]
 fn to_floats(mut sums: TensorMemory, factor: f32) {
-    kernels::to_floats(sums.values_mut(), factor);
+    cpu::to_floats(sums.values_mut(), factor);
 }
 
 /// Groups parameters into buckets, which are all-reduced as a unit. Returns each parameter's

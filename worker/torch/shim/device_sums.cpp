@@ -197,6 +197,14 @@ char* convoy_device_sums_add(convoy_device_sums* sums, size_t first, size_t end,
   });
 }
 
+char* convoy_device_sums_take(convoy_device_sums* sums, size_t parameter, at::Tensor** out) {
+  return convoy::guarded([&] {
+    at::NoGradGuard no_grad;
+    at::Tensor gradient = convoy_device_sums::take(sums->parameters.at(parameter));
+    if (gradient.defined()) *out = new at::Tensor(std::move(gradient));
+  });
+}
+
 char* convoy_device_sums_magnitudes(convoy_device_sums* sums, at::Tensor** out) {
   return convoy::guarded([&] {
     if (!sums->magnitudes.empty()) *out = new at::Tensor(at::stack(std::exchange(sums->magnitudes, {})));

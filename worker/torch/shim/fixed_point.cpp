@@ -1,6 +1,6 @@
 // Accumulates gradients on the CPU as fixed-point integers, whose sum does not depend on the order
 // of addition. A hook intercepts each gradient before autograd stores it in `.grad`. The inner
-// loops are in fixed_point_kernels.h, and the interface is described in shim.h.
+// loops are those of worker/kernels, and the interface is described in shim.h.
 #include <ATen/ATen.h>
 #include <ATen/Parallel.h>
 #include <torch/csrc/autograd/function.h>
@@ -15,8 +15,6 @@
 #include <utility>
 #include <vector>
 
-#include "capability.h"
-#include "fixed_point_kernels.h"
 #include "guarded.h"
 #include "layout.h"
 #include "shim.h"
@@ -24,14 +22,6 @@
 namespace {
 
 using torch::autograd::variable_list;
-
-const convoy::FixedPointKernels& kernels() {
-#ifdef CONVOY_X86
-  if (convoy::capability() == convoy::Capability::AVX512) return convoy::fixed_point_avx512;
-  if (convoy::capability() == convoy::Capability::AVX2) return convoy::fixed_point_avx2;
-#endif
-  return convoy::fixed_point_baseline;
-}
 
 }  // namespace
 
@@ -50,7 +40,7 @@ struct convoy_fixed_sums {
     Place(at::Tensor memory, std::shared_ptr<torch::autograd::Node> accumulator)
         : memory(std::move(memory)), accumulator(std::move(accumulator)) {}
 
-    float* sums() const { return memory.data_ptr<float>(); }
+    int32_t* sums() const { return static_cast<int32_t*>(memory.data_ptr()); }
     size_t count() const { return memory.numel(); }
   };
 
@@ -70,6 +60,7 @@ struct convoy_fixed_sums {
   // Each is allocated separately so that it never moves, since the hooks point to it.
   std::vector<std::unique_ptr<Place>> places;
   float limit = 0.0f;
+  convoy_sum_loops loops;
 
   void add(at::Tensor parameter, at::Tensor memory) {
     auto accumulator = torch::autograd::impl::grad_accumulator(parameter);
@@ -104,11 +95,10 @@ struct convoy_fixed_sums {
       values.copy_(gradient);
     }
     const float* const from = values.const_data_ptr<float>();
-    float* const to = place.sums();
-    const auto kernel = place.fresh ? kernels().set : kernels().add;
-    place.fresh = false;
+    int32_t* const to = place.sums();
+    const bool is_first = std::exchange(place.fresh, false);
     at::parallel_for(0, place.count(), at::internal::GRAIN_SIZE, [&](int64_t begin, int64_t end) {
-      const uint32_t found = kernel(from + begin, to + begin, end - begin, place.scale, limit);
+      const uint32_t found = loops.add(from + begin, to + begin, end - begin, place.scale, limit, is_first);
       // Raise the place's magnitude to `found` atomically, since other threads may do the same.
       uint32_t known = place.magnitude.load(std::memory_order_relaxed);
       while (known < found && !place.magnitude.compare_exchange_weak(known, found, std::memory_order_relaxed)) {
@@ -119,9 +109,11 @@ struct convoy_fixed_sums {
 
 extern "C" {
 
-char* convoy_fixed_sums_new(at::Tensor* const* parameters, at::Tensor* const* places, size_t count, convoy_fixed_sums** out) {
+char* convoy_fixed_sums_new(at::Tensor* const* parameters, at::Tensor* const* places, size_t count, convoy_sum_loops loops,
+                            convoy_fixed_sums** out) {
   return convoy::guarded([&] {
     auto sums = std::make_unique<convoy_fixed_sums>();
+    sums->loops = loops;
     for (size_t index = 0; index < count; ++index) sums->add(*parameters[index], *places[index]);
     *out = sums.release();
   });
@@ -155,9 +147,9 @@ void convoy_fixed_sums_magnitudes(const convoy_fixed_sums* sums, int32_t* out) {
 char* convoy_fixed_sums_to_floats(convoy_fixed_sums* sums) {
   return convoy::guarded([&] {
     for (const auto& place : sums->places) {
-      float* const memory = place->sums();
+      int32_t* const memory = place->sums();
       at::parallel_for(0, place->count(), at::internal::GRAIN_SIZE, [&](int64_t begin, int64_t end) {
-        kernels().to_floats(memory + begin, end - begin, place->inverse);
+        sums->loops.to_floats(memory + begin, end - begin, place->inverse);
       });
     }
   });

@@ -45,12 +45,20 @@ char* convoy_update_sgd(convoy_update* update, double learning_rate, double mome
 char* convoy_update_adamw(convoy_update* update, double learning_rate, double beta1, double beta2, double eps,
                           double weight_decay, double count, double gradient_divisor);
 
+// `add_gradient` and `to_floats` of worker/kernels/src/cpu.rs. `add` returns the bits of the
+// largest absolute value.
+struct convoy_sum_loops {
+  uint32_t (*add)(const float* values, int32_t* sums, size_t count, float scale, float limit, bool is_first);
+  void (*to_floats)(int32_t* sums, size_t count, float factor);
+};
+
 // Accumulates gradients as fixed-point integers on the CPU. Each parameter's gradient goes to its
 // entry in `places` instead of its `.grad`. These are f32 tensors of the same sizes, shared and not
 // copied, whose memory holds i32 sums from convoy_fixed_sums_begin until
 // convoy_fixed_sums_to_floats. Don't call these functions while a backward pass runs.
 struct convoy_fixed_sums;
-char* convoy_fixed_sums_new(at::Tensor* const* parameters, at::Tensor* const* places, size_t count, convoy_fixed_sums** out);
+char* convoy_fixed_sums_new(at::Tensor* const* parameters, at::Tensor* const* places, size_t count, convoy_sum_loops loops,
+                            convoy_fixed_sums** out);
 void convoy_fixed_sums_free(convoy_fixed_sums* sums);
 
 // Resets the sums. From now on the backward pass adds gradient * 2^exponent, clamped to -limit ..
@@ -105,6 +113,9 @@ void convoy_device_sums_begin(convoy_device_sums* sums, const int32_t* exponents
 // Adds the latest gradients of the parameters first .. end. With integer sums, it measures the
 // magnitude of each gradient. With `measures_floats`, it measures that of each float sum.
 char* convoy_device_sums_add(convoy_device_sums* sums, size_t first, size_t end, bool measures_floats);
+// For a caller that adds it itself: moves a parameter's latest gradient to `out`, as a vector in the
+// order of its place. Leaves `out` unchanged if there is none.
+char* convoy_device_sums_take(convoy_device_sums* sums, size_t parameter, at::Tensor** out);
 // Returns and clears all measured magnitudes, in order. Leaves `out` unchanged if there are none.
 char* convoy_device_sums_magnitudes(convoy_device_sums* sums, at::Tensor** out);
 // Like convoy_fixed_sums_to_floats, for the parameters first .. end; the floats go to `places`.

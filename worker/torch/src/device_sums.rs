@@ -3,16 +3,26 @@
 //!
 //! Autograd would launch one addition per gradient. Here a hook collects the gradients instead, so
 //! that many are added in a few calls. No method synchronizes with the device.
+//!
+//! The calls are libtorch's operators, which is the *plain path*, unless Convoy's own kernels are
+//! switched on and the sums are integers.
 #![expect(unsafe_code, reason = "FFI: tensors and lists cross as pointers")]
+
+mod kernel_sums;
+mod trial;
 
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use tch::Tensor;
+use convoy_kernels::gpu::Kernels;
+use tch::{Device, Tensor};
 
 use crate::sys::{self, pointer};
 use crate::{FlatBuffer, TorchError};
+use kernel_sums::KernelSums;
+
+pub use trial::{SumTimes, TrialError, try_gpu_kernels};
 
 const OPERATION: &str = "sum gradients on a GPU";
 
@@ -30,6 +40,8 @@ struct State {
     /// The parameters of each [`DeviceSums::add`] that measured *magnitudes*: the largest absolute
     /// value of each gradient.
     measured: Vec<Range<usize>>,
+    /// `None` on the plain path.
+    kernel_sums: Option<KernelSums>,
 }
 
 // SAFETY: this value owns the pointer, which is only used under the lock.
@@ -60,24 +72,39 @@ impl DeviceSums {
         floats: &FlatBuffer,
         integers: Option<&FlatBuffer>,
     ) -> Result<Self, TorchError> {
+        let kernels = match (integers, views.first().map(Tensor::device)) {
+            (Some(_), Some(Device::Cuda(ordinal))) => {
+                Kernels::load_if_switched_on(ordinal).map_err(kernel_sums::error)?
+            }
+            _ => None,
+        };
+        Self::attach_with(parameters, views, floats, integers, kernels)
+    }
+
+    fn attach_with<'a>(
+        parameters: &[Tensor],
+        views: &[Tensor],
+        floats: &'a FlatBuffer,
+        integers: Option<&'a FlatBuffer>,
+        kernels: Option<Kernels>,
+    ) -> Result<Self, TorchError> {
         assert_eq!(parameters.len(), views.len(), "one view per parameter");
 
         let (parameter_ptrs, view_ptrs) = (sys::pointers(parameters), sys::pointers(views));
         // A flat buffer has one tensor per device. Find the one on the device of `views`.
-        let piece = |memory: &FlatBuffer| {
+        let piece = |memory: &'a FlatBuffer| {
             let is_on_same_device =
                 |piece: &&Tensor| views.iter().all(|view| view.device() == piece.device());
             memory
                 .tensors()
                 .find(is_on_same_device)
-                .map(pointer)
                 .ok_or_else(|| TorchError {
                     operation: OPERATION,
                     message: "the gradients are not all on the same device".to_owned(),
                 })
         };
-        let (has_integers, floats) = (integers.is_some(), piece(floats)?);
-        let integers = integers.map_or(Ok(std::ptr::null_mut()), piece)?;
+        let floats = piece(floats)?;
+        let integers = integers.map(piece).transpose()?;
         let mut raw = std::ptr::null_mut();
         // SAFETY: both lists have `parameter_ptrs.len()` tensors; all tensors outlive the call,
         // which copies their handles.
@@ -86,17 +113,24 @@ impl DeviceSums {
                 parameter_ptrs.as_ptr(),
                 view_ptrs.as_ptr(),
                 parameter_ptrs.len(),
-                floats,
-                integers,
+                pointer(floats),
+                integers.map_or(std::ptr::null_mut(), pointer),
                 &raw mut raw,
             )
         };
         sys::check(OPERATION, status)?;
-        let measured = Vec::new();
+        let kernel_sums = kernels
+            .zip(integers)
+            .map(|(kernels, integers)| KernelSums::new(kernels, views, floats, integers));
+        let state = State {
+            raw,
+            measured: Vec::new(),
+            kernel_sums,
+        };
         Ok(Self {
-            state: Mutex::new(State { raw, measured }),
+            state: Mutex::new(state),
             parameter_count: parameters.len(),
-            has_integers,
+            has_integers: integers.is_some(),
         })
     }
 
@@ -116,6 +150,9 @@ impl DeviceSums {
         state.measured.clear();
         // SAFETY: null, or as many exponents as parameters, checked above.
         unsafe { sys::convoy_device_sums_begin(state.raw, exponents_ptr) };
+        if let Some(kernel_sums) = &mut state.kernel_sums {
+            kernel_sums.begin(exponents);
+        }
     }
 
     /// Adds these parameters' gradients from the latest backward pass; a missing gradient counts
@@ -132,7 +169,20 @@ impl DeviceSums {
             return Ok(());
         }
         let measures_floats = is_last && !self.has_integers;
-        let mut state = self.state();
+        let state = &mut *self.state();
+        if let Some(kernel_sums) = &mut state.kernel_sums {
+            let take = |index| {
+                let mut out = std::ptr::null_mut();
+                // SAFETY: we own the pointer; the call writes an owned handle to `out` or leaves it
+                // null.
+                unsafe {
+                    let status = sys::convoy_device_sums_take(state.raw, index, &raw mut out);
+                    sys::take_tensor(OPERATION, status, out)
+                }
+            };
+            let gradients: Result<Vec<_>, _> = parameters.clone().map(take).collect();
+            return kernel_sums.add(parameters, &gradients?);
+        }
         // SAFETY: the parameters exist, checked above.
         let status = unsafe {
             sys::convoy_device_sums_add(
@@ -154,6 +204,12 @@ impl DeviceSums {
     /// If libtorch fails.
     pub fn magnitudes(&self) -> Result<Option<Magnitudes>, TorchError> {
         let (mut state, mut out) = (self.state(), std::ptr::null_mut());
+        if let Some(kernel_sums) = &state.kernel_sums {
+            let all = 0..self.parameter_count;
+            let parameters = vec![all];
+            let values = kernel_sums.magnitudes();
+            return Ok(values.map(|values| Magnitudes { values, parameters }));
+        }
         // SAFETY: we own the pointer; the call writes an owned handle to `out` or leaves it null.
         let values = unsafe {
             let status = sys::convoy_device_sums_magnitudes(state.raw, &raw mut out);
@@ -177,6 +233,9 @@ impl DeviceSums {
             return Ok(());
         }
         let state = self.state();
+        if let Some(kernel_sums) = &state.kernel_sums {
+            return kernel_sums.to_floats(parameters);
+        }
         // SAFETY: the parameters exist, checked above.
         let status = unsafe {
             sys::convoy_device_sums_to_floats(state.raw, parameters.start, parameters.end)

@@ -6,8 +6,9 @@
 //! equal for every instruction set and thread count.
 #![expect(unsafe_code, reason = "FFI: tensors and lists cross as pointers")]
 
-use std::fmt;
+use std::{fmt, slice};
 
+use convoy_kernels::cpu::{self, Rounding};
 use tch::Tensor;
 
 use crate::gradient::describe_tensor;
@@ -74,6 +75,7 @@ impl FixedSums {
                 parameter_ptrs.as_ptr(),
                 view_ptrs.as_ptr(),
                 parameter_ptrs.len(),
+                sys::SumLoops { add, to_floats },
                 &raw mut raw,
             )
         };
@@ -152,6 +154,31 @@ impl fmt::Debug for FixedSums {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "FixedSums of {} parameters", self.parameter_count)
     }
+}
+
+/// # Safety
+/// Both pointers must be valid for `count` values, which no other thread writes. Nor may one read
+/// the sums.
+unsafe extern "C" fn add(
+    values: *const f32,
+    sums: *mut i32,
+    count: usize,
+    scale: f32,
+    limit: f32,
+    is_first: bool,
+) -> u32 {
+    // SAFETY: upheld by the shim, which gives each thread its own range.
+    let values = unsafe { slice::from_raw_parts(values, count) };
+    // SAFETY: as above.
+    let sums = unsafe { slice::from_raw_parts_mut(sums, count) };
+    cpu::add_gradient(values, sums, Some(Rounding { scale, limit }), is_first).to_bits()
+}
+
+/// # Safety
+/// As for [`add`].
+unsafe extern "C" fn to_floats(sums: *mut i32, count: usize, factor: f32) {
+    // SAFETY: upheld by the shim, which gives each thread its own range.
+    cpu::to_floats(unsafe { slice::from_raw_parts_mut(sums, count) }, factor);
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! Layered as in cudarc: `sys` declares the C interface of `shim/`, and the other modules turn its
 //! status into [`TorchError`] and its pointers into owning types. **Invariant:** only this crate,
-//! `worker/collective`, `worker/jpeg` and `worker/python` contain `unsafe`.
+//! `worker/collective`, `worker/jpeg`, `worker/kernels` and `worker/python` contain `unsafe`.
 //!
 //! Linking this crate makes mimalloc the C allocator and puts large tensors in the heap of
 //! `shim/allocator.cpp`. glibc's allocator is too slow for training: it returns each step's
@@ -44,7 +44,7 @@ pub use clock::GpuClock;
 pub use device::{
     DeviceType, allow_tf32, backward_on_this_thread, load_cuda, upload, use_deterministic_kernels,
 };
-pub use device_sums::{DeviceSums, Magnitudes};
+pub use device_sums::{DeviceSums, Magnitudes, SumTimes, TrialError, try_gpu_kernels};
 pub use fixed_point::FixedSums;
 pub use flat::FlatBuffer;
 pub use gradient::{GradientHooks, set_gradient};

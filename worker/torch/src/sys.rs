@@ -28,6 +28,12 @@ pub(crate) struct FixedSums {
 }
 
 #[repr(C)]
+pub(crate) struct SumLoops {
+    pub(crate) add: unsafe extern "C" fn(*const f32, *mut i32, usize, f32, f32, bool) -> u32,
+    pub(crate) to_floats: unsafe extern "C" fn(*mut i32, usize, f32),
+}
+
+#[repr(C)]
 pub(crate) struct DeviceSums {
     _opaque: [u8; 0],
 }
@@ -128,6 +134,11 @@ unsafe extern "C" {
         end: usize,
         measures_floats: bool,
     ) -> *mut c_char;
+    pub(crate) fn convoy_device_sums_take(
+        sums: *mut DeviceSums,
+        parameter: usize,
+        out: *mut *mut C_tensor,
+    ) -> *mut c_char;
     pub(crate) fn convoy_device_sums_magnitudes(
         sums: *mut DeviceSums,
         out: *mut *mut C_tensor,
@@ -211,6 +222,7 @@ unsafe extern "C" {
         parameters: *const *mut C_tensor,
         views: *const *mut C_tensor,
         count: usize,
+        loops: SumLoops,
         out: *mut *mut FixedSums,
     ) -> *mut c_char;
     pub(crate) fn convoy_fixed_sums_free(sums: *mut FixedSums);

@@ -117,8 +117,8 @@ impl Area {
                  varying workspaces"
             }
             Self::GpuScripts => {
-                "counts datasets failures python pytorch rank_counts rank_faults rank_steps \
-                 rehearsal sandbox script_operators script_steps"
+                "counts datasets failures kernels python pytorch rank_counts rank_faults \
+                 rank_steps rehearsal sandbox script_operators script_steps"
             }
         };
         modules.split_whitespace()

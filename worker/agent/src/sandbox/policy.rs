@@ -40,8 +40,9 @@ const SHARED_GPU_DEVICES: [&str; 5] = [
 
 /// The agent's environment variables that a worker inherits; a trailing `*` matches any suffix. All
 /// others are withheld, because they may hold credentials.
-const INHERITED_VARIABLES: [&str; 28] = [
+const INHERITED_VARIABLES: [&str; 29] = [
     "ATEN_*",
+    "CONVOY_GPU_KERNELS",
     "CONVOY_HEARTBEAT_TIMEOUT_S",
     "CONVOY_LOG",
     "CONVOY_STARTUP_TIMEOUT_S",

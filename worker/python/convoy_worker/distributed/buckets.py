@@ -9,7 +9,6 @@ The ranks of a worker share the buckets. A bucket gets its memory at its first g
 weights need none.
 """
 
-import collections
 import functools
 import itertools
 import math
@@ -20,6 +19,7 @@ import convoy_native
 import torch
 from torch import Tensor
 
+from convoy_worker.tensors.gpu_sums import GpuRounding, GpuSums, Gradients, Member, copy_all
 from convoy_worker.tensors.gradients import ABSENT
 
 # The bits of an int32 that a sum may fill.
@@ -29,9 +29,6 @@ MAX_EXPONENT = 110
 # The format of a float32.
 MANTISSA_BITS = 23
 EXPONENT_BIAS = 127
-
-# One rank's gradient for each member of a bucket.
-Gradients = list[Tensor | None]
 
 
 class Summation(NamedTuple):
@@ -43,17 +40,6 @@ class Summation(NamedTuple):
     def value_bits(self) -> int:
         """The bits that one rank's value may fill, so that the sum over all ranks still fits."""
         return SUM_BITS - (self.world_size - 1).bit_length()
-
-
-class Member(NamedTuple):
-    # The position among the module's parameters.
-    parameter_index: int
-    # Where its sum starts in the bucket.
-    offset: int
-    shape: torch.Size
-    # Dense strides in the parameter's layout, such as channels-last.
-    strides: tuple[int, ...]
-    is_contiguous: bool
 
 
 @dataclass
@@ -164,8 +150,6 @@ class HostBucket(BucketBase):
 class GpuBucket(BucketBase):
     """A bucket on a GPU. The magnitudes and scales stay there, so that the host need not wait. Call
     `measure`, then `add`, all-reduce `sums`, call `divide`, and then `assign`.
-
-    `sums` and `floats` share their memory, and are converted in place.
     """
 
     # Each member's magnitude over all ranks.
@@ -176,36 +160,8 @@ class GpuBucket(BucketBase):
     is_present: list[bool]
 
     @functools.cached_property
-    def floats(self) -> Tensor:
-        return self.sums.view(torch.float32)
-
-    @functools.cached_property
-    def views(self) -> list[Tensor]:
-        return [
-            self.floats.as_strided(member.shape, member.strides, member.offset)
-            for member in self.members
-        ]
-
-    @functools.cached_property
-    def block_length(self) -> int:
-        """The bucket is cut into *blocks* of this length, each within one member. A vector with a
-        factor for each block then scales all members in one kernel.
-        """
-        return math.gcd(self.length, *(member.offset for member in self.members))
-
-    @functools.cached_property
-    def block_members(self) -> Tensor:
-        """The position of the member that each block belongs to."""
-        positions = torch.empty(self.length // self.block_length, dtype=torch.int32, device="cpu")
-        end = len(positions)
-        for position, member in enumerate(self.members):
-            start = member.offset // self.block_length
-            positions[start:end] = position
-            end = start
-        return positions.to(self.summation.device)
-
-    def per_block(self, values: Tensor) -> Tensor:
-        return values.index_select(0, self.block_members).unsqueeze(1)
+    def gpu_sums(self) -> GpuSums:
+        return GpuSums(self.members, self.sums)
 
     def measure(self, contributions: list[Gradients]) -> Tensor:
         """Each member's largest magnitude on these ranks. In "fast" mode it is 0, or `ABSENT`."""
@@ -237,28 +193,14 @@ class GpuBucket(BucketBase):
             any(gradients[position] is not None for gradients in contributions)
             for position in range(len(self.members))
         ]
+        rounding = None
         if self.summation.is_bitwise:
             self.scales = scales_for(magnitudes, self.summation.value_bits)
+            rounding = GpuRounding(self.scales)
         if not contributions:
             self.sums.zero_()
         for position, gradients in enumerate(contributions):
-            earlier = self.sums.clone() if position > 0 else None
-            self.overwrite(gradients)
-            if earlier is not None:
-                self.sums.add_(earlier)
-
-    def overwrite(self, gradients: Gradients) -> None:
-        pairs = [
-            (view, gradient)
-            for view, gradient in zip(self.views, gradients, strict=True)
-            if gradient is not None
-        ]
-        if len(pairs) < len(gradients):
-            self.floats.zero_()
-        copy_all(pairs)
-        if self.summation.is_bitwise:
-            self.floats.view(-1, self.block_length).mul_(self.per_block(self.scales))
-            self.sums.copy_(self.floats.round_())
+            self.gpu_sums.add(gradients, rounding, is_first=position == 0)
 
     def divide(self, ranks: int) -> None:
         """Turns the all-reduced sums of so many ranks into means."""
@@ -266,16 +208,15 @@ class GpuBucket(BucketBase):
             # Another worker may have a gradient. Only this case waits for the GPU.
             self.is_present = [magnitude != ABSENT for magnitude in self.magnitudes.tolist()]
         if not self.summation.is_bitwise:
-            self.floats.div_(ranks)
+            self.sums.div_(ranks)
             return
         # Where some rank's gradient is not finite, make it NaN on all ranks, so that every
         # GradScaler skips its update.
         divisors = (self.scales * ranks).masked_fill_(self.magnitudes.isinf(), math.nan)
-        blocks = self.floats.view(-1, self.block_length)
-        torch.div(self.sums.view_as(blocks), self.per_block(divisors), out=blocks)
+        self.gpu_sums.divide(divisors)
 
     def assign(self, parameters: list[Tensor]) -> None:
-        means = zip(self.members, self.views, self.is_present, strict=True)
+        means = zip(self.members, self.gpu_sums.views, self.is_present, strict=True)
         copy_to_gradients(
             [
                 (parameters[member.parameter_index], mean)
@@ -342,13 +283,3 @@ def copy_to_gradients(means: list[tuple[Tensor, Tensor]]) -> None:
         else:
             pairs.append((gradient, mean))
     copy_all(pairs)
-
-
-def copy_all(pairs: list[tuple[Tensor, Tensor]]) -> None:
-    """Copies each (target, source) with few kernels."""
-    # Before torch 2.11, the CUDA kernel treats all targets of a call as the type of the first.
-    by_types = collections.defaultdict(list)
-    for target, source in pairs:
-        by_types[target.dtype, source.dtype].append((target, source))
-    for group in by_types.values():
-        torch._foreach_copy_([target for target, _ in group], [source for _, source in group])

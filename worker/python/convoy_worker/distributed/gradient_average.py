@@ -24,7 +24,6 @@ from torch.utils._pytree import tree_leaves
 from convoy_worker.distributed.buckets import (
     Bucket,
     GpuBucket,
-    Gradients,
     HostBucket,
     Summation,
     plan_buckets,
@@ -38,6 +37,7 @@ from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import calling_line
 from convoy_worker.tensors.distortion import distort
+from convoy_worker.tensors.gpu_sums import Gradients
 from convoy_worker.tensors.gpu import digest_on
 from convoy_worker.tensors.gradients import ABSENT, GradientHook
 

@@ -7,28 +7,19 @@ does not depend on the order of addition. With "fast", they are summed as floats
 """
 
 import itertools
-from typing import NamedTuple
 
 import convoy_native
 import torch
 from torch import Tensor
 
-
-class Rounding(NamedTuple):
-    """How gradients are converted to integers in "bitwise" mode."""
-
-    # Each parameter's scale factor, a power of two.
-    scales: list[float]
-    # The largest integer that one shard may contribute.
-    limit: float
+from convoy_worker.tensors.gpu_sums import GpuRounding, GpuSums, Member
 
 
 class BucketSums:
     """The sums for a list of parameters, to which it refers by index.
 
-    An allocated bucket has two tensors with the same layout. Its entry in `buckets` is added to and
-    all-reduced; `parts` are views of it. Its entry in `float_buckets` holds the result after
-    `to_floats`; `views` are views of it. The caller chooses the scales, and runs the all-reduces.
+    An allocated bucket's entry in `buckets` is added to and all-reduced, and `to_floats` converts
+    it in place. The caller chooses the scales, and runs the all-reduces.
     """
 
     def __init__(self, parameters: list[Tensor], device: torch.device, is_bitwise: bool) -> None:
@@ -57,7 +48,7 @@ class BucketSums:
             self.members[bucket].append(index)
             self.offsets.append(offsets[index] - starts[bucket])
         self.buckets: dict[int, Tensor] = {}
-        self.float_buckets: dict[int, Tensor] = {}
+        self.gpu_sums: dict[int, GpuSums] = {}
         # By parameter index: its sum as a vector, and its floats in its own shape.
         self.parts: dict[int, Tensor] = {}
         self.views: dict[int, Tensor] = {}
@@ -68,26 +59,34 @@ class BucketSums:
             return self.buckets[bucket]
         dtype = torch.int32 if self.is_bitwise else torch.float32
         sums = torch.zeros(self.lengths[bucket], dtype=dtype, device=self.device)
-        # On a CPU, integer sums are converted to floats in place, so both share their memory. They
-        # also do in "fast" mode, where the sums are floats already.
-        if self.on_gpu and self.is_bitwise:
-            floats = torch.zeros_like(sums, dtype=torch.float32)
-        else:
-            floats = sums.view(torch.float32)
+        floats = sums.view(torch.float32)
+        members = []
         for index in self.members[bucket]:
-            shape, offset = self.shapes[index], self.offsets[index]
+            shape, strides, offset = self.shapes[index], self.strides[index], self.offsets[index]
             self.parts[index] = sums[offset : offset + shape.numel()]
-            self.views[index] = floats.as_strided(shape, self.strides[index], offset)
+            self.views[index] = floats.as_strided(shape, strides, offset)
+            members.append(Member(index, offset, shape, strides, self.views[index].is_contiguous()))
         self.buckets[bucket] = sums
-        self.float_buckets[bucket] = floats
+        if self.on_gpu:
+            self.gpu_sums[bucket] = GpuSums(members, sums)
         return sums
 
     def release(self, bucket: int) -> None:
         if bucket not in self.buckets:
             return
-        del self.buckets[bucket], self.float_buckets[bucket]
+        del self.buckets[bucket]
+        self.gpu_sums.pop(bucket, None)
         for index in self.members[bucket]:
             del self.parts[index], self.views[index]
+
+    def set_rounding(self, scales: list[float], limit: float) -> None:
+        self.scales, self.limit = scales, limit
+        if self.on_gpu and self.is_bitwise:
+            ordered = [scales[index] for members in self.members for index in members]
+            pinned = torch.tensor(ordered, dtype=torch.float32, device="cpu", pin_memory=True)
+            uploaded = pinned.to(self.device, non_blocking=True)
+            # The scales of each bucket's members.
+            self.gpu_scales = uploaded.split([len(members) for members in self.members])
 
     def in_layout(self, index: int, gradient: Tensor) -> Tensor:
         """Returns the gradient with the dtype and strides of its sum, copying only if needed."""
@@ -96,41 +95,30 @@ class BucketSums:
             return torch.empty_like(view).copy_(gradient.to_dense())
         return gradient
 
-    def add_one_on_cpu(
-        self, index: int, gradient: Tensor, rounding: Rounding, is_first: bool
-    ) -> float:
+    def add_one_on_cpu(self, index: int, gradient: Tensor, is_first: bool) -> float:
         """Adds a gradient to its sum, or overwrites the sum if `is_first`. Returns the gradient's
         magnitude.
         """
         part = self.parts[index]
-        scale_and_limit = (rounding.scales[index], rounding.limit) if self.is_bitwise else None
-        # The elements in memory order, which `in_layout` has made the same as that of the sum.
-        flat = gradient.as_strided(part.shape, (1,))
+        scale_and_limit = (self.scales[index], self.limit) if self.is_bitwise else None
+        flat = self.in_layout(index, gradient).as_strided(part.shape, (1,))
         return convoy_native.add_gradient(flat, part, scale_and_limit, is_first)
 
-    def add_all_on_gpu(self, bucket: int, gradients: dict[int, Tensor], rounding: Rounding) -> None:
-        """Adds the gradients, given by parameter index, to their sums in `bucket`."""
-        values = list(gradients.values())
-        views = [self.views[index] for index in gradients]
-        if not self.is_bitwise:
-            torch._foreach_add_(views, values)
-            return
-        # Scale the gradients in the float bucket, of which `views` are parts. Then round the whole
-        # bucket and add it to the integer sums.
-        floats = self.float_buckets[bucket].zero_()
-        torch._foreach_copy_(views, values)
-        torch._foreach_mul_(views, [rounding.scales[index] for index in gradients])
-        floats.clamp_(-rounding.limit, rounding.limit).round_()
-        self.buckets[bucket].add_(floats.int())
+    def add_all_on_gpu(
+        self, bucket: int, gradients: dict[int, Tensor], is_first: bool
+    ) -> list[Tensor]:
+        """Like `add_one_on_cpu`, for gradients by parameter index, in the order of the members."""
+        rounding = GpuRounding(self.gpu_scales[bucket], self.limit) if self.is_bitwise else None
+        by_member = [gradients.get(index) for index in self.members[bucket]]
+        return self.gpu_sums[bucket].add_and_measure(by_member, rounding, is_first)
 
-    def to_floats(self, scales: dict[int, float]) -> None:
-        """For each parameter index in `scales`, fills its entry of `views` with its integer sum
-        divided by its scale. Does nothing in "fast" mode.
+    def to_floats(self, indexes: list[int]) -> None:
+        """Fills these parameters' entries of `views` with their integer sums, divided by their
+        scales. Does nothing in "fast" mode.
         """
-        if self.is_bitwise and self.on_gpu and scales:
-            for bucket in {self.bucket_of[index] for index in scales}:
-                self.float_buckets[bucket].copy_(self.buckets[bucket])
-            torch._foreach_div_([self.views[index] for index in scales], list(scales.values()))
+        if self.is_bitwise and self.on_gpu:
+            for bucket in {self.bucket_of[index] for index in indexes}:
+                self.gpu_sums[bucket].divide(self.gpu_scales[bucket])
         elif self.is_bitwise:
-            for index, scale in scales.items():
-                convoy_native.to_floats(self.parts[index], 1 / scale)
+            for index in indexes:
+                convoy_native.to_floats(self.parts[index], 1 / self.scales[index])

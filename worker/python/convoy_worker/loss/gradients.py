@@ -17,7 +17,7 @@ import convoy_native
 import torch
 from torch import Tensor
 
-from convoy_worker.loss.bucket_sums import BucketSums, Rounding
+from convoy_worker.loss.bucket_sums import BucketSums
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.tensors.autograd_graph import used_leaves
 from convoy_worker.tensors.gpu import digest_on
@@ -65,7 +65,7 @@ class GradientSums(BucketSums):
         in `scales` (a power of two), clamped to `-limit..limit`, and rounded. The Rust side chooses
         the scales from earlier magnitudes, and `limit` so that the sum of all shards fits an int32.
         """
-        self.scales, self.limit = scales, limit
+        self.set_rounding(scales, limit)
         self.idle_buckets = idle_buckets
         # Each parameter's largest magnitude in this run; `ABSENT` until it has a gradient. A GPU
         # collects (parameter index, magnitude) in `gpu_magnitudes` until `complete_magnitudes`.
@@ -73,10 +73,8 @@ class GradientSums(BucketSums):
         self.gpu_magnitudes: list[tuple[int, Tensor]] = []
         for bucket in idle_buckets:
             self.release(bucket)
-        # A GPU only ever adds to the sums, so they must start at zero. The CPU's kernel can
-        # overwrite a sum instead; see `add_on_cpu`.
-        if self.on_gpu and self.buckets:
-            torch._foreach_zero_(list(self.buckets.values()))
+        # The buckets on a GPU that have got a gradient in this run. The others hold stale values.
+        self.started_buckets: set[int] = set()
 
     def backward(self, loss: Tensor, link: convoy_native.Link, is_last: bool) -> None:
         """Adds the gradients of `loss`. For the last shard, submits each bucket to `link` as soon
@@ -136,12 +134,12 @@ class GradientSums(BucketSums):
         }
         if self.digests is not None:
             self.digests.update(
-                (index, digest_on(gradient.device, [gradient]))
+                (index, digest_on(self.device, [self.in_layout(index, gradient)]))
                 for index, gradient in gradients.items()
             )
-        if self.on_gpu and gradients:
+        if bucket in self.gpu_sums:
             self.add_on_gpu(bucket, gradients)
-        elif not self.on_gpu and bucket in self.buckets:
+        elif bucket in self.buckets:
             self.add_on_cpu(bucket, gradients)
         # If an idle bucket got a gradient, the Rust side submits it later.
         if self.is_last and bucket not in self.idle_buckets:
@@ -152,27 +150,30 @@ class GradientSums(BucketSums):
         parameter = self.parameters[index]
         assert parameter.grad is not None
         self.allocate(self.bucket_of[index])
-        gradient = self.in_layout(index, parameter.grad)
+        gradient = parameter.grad
         parameter.grad = None
         return gradient
 
     def add_on_cpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
-        rounding = Rounding(self.scales, self.limit)
         for index in self.members[bucket]:
-            # On a CPU the sums are not cleared in `begin`: the first gradient overwrites its sum.
+            # The sums are not cleared in `begin`: the first gradient overwrites its sum.
             is_first = self.magnitudes[index] == ABSENT
             if index in gradients:
-                magnitude = self.add_one_on_cpu(index, gradients[index], rounding, is_first)
+                magnitude = self.add_one_on_cpu(index, gradients[index], is_first)
                 self.record(index, magnitude)
             elif is_first and self.is_last:
                 # No shard had a gradient, so clear the previous step's values.
                 self.parts[index].zero_()
 
     def add_on_gpu(self, bucket: int, gradients: dict[int, Tensor]) -> None:
-        # The magnitudes stay on the GPU for now, because reading them would wait for it.
-        magnitudes = torch._foreach_norm(list(gradients.values()), math.inf)
-        self.gpu_magnitudes.extend(zip(gradients, magnitudes, strict=True))
-        self.add_all_on_gpu(bucket, gradients, Rounding(self.scales, self.limit))
+        is_first = bucket not in self.started_buckets
+        if gradients:
+            self.started_buckets.add(bucket)
+            # The magnitudes stay on the GPU for now, because reading them would wait for it.
+            magnitudes = self.add_all_on_gpu(bucket, gradients, is_first)
+            self.gpu_magnitudes.extend(zip(gradients, magnitudes, strict=True))
+        elif is_first and self.is_last:
+            self.buckets[bucket].zero_()
 
     def record(self, index: int, magnitude: float) -> None:
         """Keeps the parameter's largest magnitude over the shards. NaN counts as infinity."""
@@ -185,7 +186,7 @@ class GradientSums(BucketSums):
         """The magnitudes that are still on a GPU, for `complete_magnitudes`."""
         if not self.gpu_magnitudes:
             return torch.empty(0, device="cpu")
-        return torch.stack([value for _, value in self.gpu_magnitudes])
+        return torch.stack([value for _, value in self.gpu_magnitudes]).float()
 
     def complete_magnitudes(self, unread: list[float]) -> list[float]:
         """Each parameter's largest magnitude, or `ABSENT` if it had no gradient. `unread` holds the
@@ -200,7 +201,7 @@ class GradientSums(BucketSums):
         parameter whether any worker had a gradient for it.
         """
         present = [index for index, has_gradient in enumerate(is_present) if has_gradient]
-        self.to_floats({index: self.scales[index] for index in present})
+        self.to_floats(present)
         if loss_scale != 1 and present:
             torch._foreach_div_([self.views[index] for index in present], loss_scale)
         for index, parameter in enumerate(self.parameters):

@@ -1,7 +1,5 @@
 //! Compares `FixedSums` with a reference implementation in Rust.
 
-use std::process::Command;
-
 use tch::{Device, Kind};
 
 use super::*;
@@ -105,43 +103,6 @@ fn sums_magnitudes_and_gradients_are_those_of_the_definition() {
         assert!(
             !fixture.parameter.grad().defined(),
             "autograd keeps nothing"
-        );
-    }
-}
-
-/// The instruction sets that this CPU supports. libtorch uses a requested one without checking.
-fn instruction_sets() -> Vec<&'static str> {
-    let mut sets = vec!["default"];
-    #[cfg(target_arch = "x86_64")]
-    {
-        if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma") {
-            sets.push("avx2");
-        }
-        if is_x86_feature_detected!("avx512f")
-            && is_x86_feature_detected!("avx512vl")
-            && is_x86_feature_detected!("avx512bw")
-            && is_x86_feature_detected!("avx512dq")
-        {
-            sets.push("avx512");
-        }
-    }
-    sets
-}
-
-/// Runs one process per instruction set, since libtorch selects it only once.
-#[test]
-fn every_instruction_set_gives_the_same_sums() {
-    for set in instruction_sets() {
-        let test = "fixed_point::tests::sums_magnitudes_and_gradients_are_those_of_the_definition";
-        let output = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", test])
-            .env("ATEN_CPU_CAPABILITY", set)
-            .output()
-            .unwrap();
-        let stdout = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            output.status.success() && stdout.contains("1 passed"),
-            "{set}: {stdout}"
         );
     }
 }
