@@ -45,7 +45,9 @@ class Job:
             settings += self.rehearsal.split()
         return " ".join(f"--set {setting}" for setting in settings)
 
-    def start(self, bench: Workbench, name: str, flags: str, log: str = "") -> Process:
+    def start(
+        self, bench: Workbench, name: str, flags: str, log: str = "", uses_kernels: bool = False
+    ) -> Process:
         """Starts `convoy run`, which writes to the folder `name` next to the project."""
         if self.fits_stand_in or not bench.options.is_rehearsal:
             flags += f" {GPU_FLAGS}"
@@ -53,6 +55,8 @@ class Job:
             f"convoy run {self.spec} {flags} --plain --verbose --work-dir ../{name} "
             f"--summary ../{name}.json {self.set_flags(bench, name)}"
         )
+        if uses_kernels:
+            command = f"CONVOY_GPU_KERNELS=1 {command}"
         return bench.start(log or name, command)
 
 
@@ -114,6 +118,19 @@ def resumes_and_verifies(job: Job, bench: Workbench) -> str:
     name = read_summary(bench, "resumed")["job"]
     bench.run("verify", f"convoy verify {name} --all --work-dir ../resumed")
     return f"{detail}; verified"
+
+
+def keeps_bits_with_kernels(job: Job, bench: Workbench) -> str:
+    """Trains with and without Convoy's own GPU kernels."""
+    job.prepare(bench)
+    reference = job.start(bench, "reference", "--workers 1")
+    job.start(bench, "kernels", "--workers 1", uses_kernels=True).wait()
+    reference.wait()
+    for name, is_expected in [("reference", False), ("kernels", True)]:
+        logs = [log.read_text() for log in (bench.folder / name).rglob("worker-*.log")]
+        is_loaded = "loaded Convoy's GPU kernels" in "".join(logs)
+        require(is_loaded == is_expected, f"{name}: the kernels were loaded: {is_loaded}")
+    return compare_with_reference(bench, job, "kernels")
 
 
 def survives_lack_of_memory(job: Job, bench: Workbench) -> str:

@@ -100,6 +100,10 @@ def kill(name: str, job: Job) -> Case:
     return Case(name, functools.partial(checks.survives_kill, job))
 
 
+def kernels(name: str, job: Job) -> Case:
+    return Case(name, functools.partial(checks.keeps_bits_with_kernels, job))
+
+
 MAIN = [
     kill("resnet50-script", SCRIPT_RESNET50),
     kill("resnet50-built-in", BUILT_IN_RESNET50),
@@ -150,6 +154,14 @@ FEATURES = [
     kill("f16-built-in", BUILT_IN_F16),
 ]
 
+KERNELS = [
+    kernels("kernels-built-in", BUILT_IN_RESNET18),
+    # Its first steps have gradients that are not finite.
+    kernels("kernels-f16", BUILT_IN_F16),
+    kernels("kernels-loss", script("resnet18")),
+    kernels("kernels-ranks", script("resnet18", "python.ranks=true")),
+]
+
 EXAMPLES = [
     kill("rt-detr", example("rt_detr", "training.steps=60")),
     kill("mask-rcnn", example("mask_rcnn")),
@@ -161,6 +173,7 @@ EXAMPLES = [
 
 PHASES = [
     Phase("main", MAIN),
+    Phase("kernels", KERNELS),
     Phase("features", FEATURES),
     Phase("examples", EXAMPLES),
     Phase("suite", [Case("tests", checks.passes_suite)]),

@@ -36,6 +36,13 @@ pub(crate) enum HiddenCommand {
     /// Estimate the memory of a job.
     #[command(hide = true)]
     Estimate,
+    /// Compare Convoy's own GPU kernels with libtorch's operators.
+    #[command(hide = true)]
+    TryKernels {
+        /// Exit when the process with this pid dies.
+        #[arg(long)]
+        parent_pid: Option<u32>,
+    },
     /// Recompute steps of a job.
     #[command(hide = true)]
     Replay(ReplayArguments),
@@ -56,6 +63,7 @@ impl Arguments {
             Some(HiddenCommand::Bench(bench)) => bench.member().parent_pid,
             Some(HiddenCommand::Predict(predict)) => predict.parent_pid,
             Some(HiddenCommand::Replay(replay)) => replay.parent_pid,
+            Some(HiddenCommand::TryKernels { parent_pid }) => *parent_pid,
             Some(HiddenCommand::Estimate) | None => self.worker.parent_pid,
         }
     }

@@ -44,3 +44,18 @@ pub(crate) fn check(device_type: DeviceType) -> anyhow::Result<()> {
     print_line(info);
     Ok(())
 }
+
+/// `convoy-worker try-kernels`: prints one line of JSON, with the time that gradient sums take with
+/// Convoy's own GPU kernels and without them.
+///
+/// # Errors
+/// If the kernels fail, or give other bits than libtorch's operators.
+pub(crate) fn try_kernels() -> anyhow::Result<()> {
+    load_libtorch(DeviceType::Gpu)?;
+    let times = convoy_torch::try_gpu_kernels()?;
+    print_line(json!({
+        "plain_ms": times.plain.as_secs_f64() * 1e3,
+        "kernels_ms": times.kernels.as_secs_f64() * 1e3,
+    }));
+    Ok(())
+}

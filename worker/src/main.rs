@@ -37,6 +37,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
         Some(HiddenCommand::Bench(command)) => bench::run(&command),
         Some(HiddenCommand::Predict(arguments)) => predict::serve(&arguments),
         Some(HiddenCommand::Estimate) => serve_estimate(),
+        Some(HiddenCommand::TryKernels { .. }) => check::try_kernels(),
         Some(HiddenCommand::Replay(arguments)) => replay(&arguments),
         None if arguments.check => check::check(device_type),
         None => convoy_runtime::run(arguments.worker, || {

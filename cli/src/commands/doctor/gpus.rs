@@ -70,6 +70,10 @@ pub(super) fn check(file: &Path, on_gpus: bool) -> anyhow::Result<ExitCode> {
             "see the results above; to test training on CPUs instead, run `convoy doctor --train`",
         ),
     }
+    if on_gpus && report.problems == 0 {
+        eprint_line("trying Convoy's own kernels");
+        libraries::try_own_kernels(&report);
+    }
     let code = report.finish();
     result_file::write_text(
         file,

@@ -99,6 +99,27 @@ fn check_kernels(report: &mut DoctorReport, timeout: Duration) -> Option<u32> {
     }
 }
 
+/// Tries Convoy's own GPU kernels. A failure is no problem, since jobs don't use them by default.
+pub(super) fn try_own_kernels(report: &DoctorReport) {
+    match query_worker(&["try-kernels"], STARTUP_TIMEOUT.get()) {
+        Ok(times) => {
+            let ms = |key: &str| times[key].as_f64().unwrap_or_default();
+            let message = format!(
+                "Convoy's own kernels give the same bits, in {:.2} ms instead of {:.2}; \
+                 to use them, set CONVOY_GPU_KERNELS=1",
+                ms("kernels_ms"),
+                ms("plain_ms")
+            );
+            report.ok("sums", &message);
+        }
+        Err(reason) => report.note(
+            "sums",
+            &reason,
+            "don't set CONVOY_GPU_KERNELS on this machine, and report a bug",
+        ),
+    }
+}
+
 impl DriverInfo {
     fn query() -> Result<Self, NvmlError> {
         let nvml = Nvml::init()?;
