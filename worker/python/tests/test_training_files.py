@@ -1,11 +1,14 @@
 """The second start of a Trainer's script loses no file that training has written."""
 
 import os
+import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import torch
 from convoy_worker.frameworks.training_files import TrainingFiles
+from convoy_worker.process.errors import ScriptError
 
 pytestmark = pytest.mark.usefixtures("project")
 
@@ -70,3 +73,21 @@ def test_file_stays_if_its_backup_cannot_be_written():
     with pytest.raises(NotADirectoryError):
         write_text(0)
     assert Path("best").read_text() == "1"
+
+
+def test_file_stays_if_its_backup_would_fill_the_disk(monkeypatch):
+    write_text(1234)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=7))
+    watch()
+    with pytest.raises(ScriptError, match="more than half"):
+        write_text(0)
+    assert Path("best").read_text() == "1234"
+
+
+@pytest.mark.parametrize(("folder", "copies"), [(".cache/run", 1), ("out/.cache/huggingface", 0)])
+def test_only_the_caches_of_libraries_get_no_backup(folder, copies):
+    Path(folder).mkdir(parents=True)
+    Path(folder, "best").write_text("1")
+    files = watch()
+    Path(folder, "best").write_text("0")
+    assert len(files.restore("job")) == copies

@@ -7,6 +7,7 @@ A file gets a *backup* on disk just before that. If the process is killed, the n
 import contextlib
 import itertools
 import os
+import re
 import shutil
 import sys
 import threading
@@ -16,10 +17,11 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from convoy_worker.patches import finishing as patches
+from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.import_watch import ImportWatch
 
 # Libraries rewrite and delete their own files in these folders.
-CACHE_FOLDERS = (".cache", "__pycache__")
+CACHE_FOLDER = re.compile(r"/(__pycache__|\.cache/(huggingface|matplotlib|torch|wandb))/")
 # Files are compared in portions, since a model may not fit into memory twice.
 PORTION_BYTES = 1 << 20
 
@@ -84,7 +86,7 @@ class TrainingFiles:
     def back_up(self, path: Path, only_if_old: bool = False) -> None:
         """If the backup can't be written, that error stops the call that would lose the file."""
         backup = self.backups / path.relative_to(path.anchor)
-        is_cached = not set(CACHE_FOLDERS).isdisjoint(self.short_path(path).parts)
+        is_cached = CACHE_FOLDER.search(f"/{self.short_path(path)}")
         if is_cached or path.is_relative_to(self.backups):
             return
         if not os.path.isfile(path) or backup.exists():
@@ -101,6 +103,7 @@ class TrainingFiles:
             if only_if_old:
                 with contextlib.suppress(OSError):
                     return os.link(path, backup)
+            require_space(path, status.st_size, self.backups)
             partial = self.backups.with_name(f"backup-{threading.get_native_id()}.partial")
             self.created.add(partial)
             with partial.open("wb") as copy:
@@ -132,6 +135,18 @@ class TrainingFiles:
                 f"training; copies are in {self.deleted}"
             )
         return warnings
+
+
+def require_space(path: Path, size: int, backups: Path) -> None:
+    """Backups never take more than half of the free space, which the script's own files need."""
+    free = shutil.disk_usage(backups).free
+    if size > free // 2:
+        raise ScriptError(
+            f"the script would overwrite {path}, which may be from training, and a copy of its "
+            f"{size:,} bytes would take more than half of the {free:,} that are free in {backups}",
+            hint="move or delete that file, and run `convoy finish` again",
+            code=Code.FILE_ACCESS,
+        )
 
 
 def absolute_path(name: Any, descriptor: int = -1) -> Path:
