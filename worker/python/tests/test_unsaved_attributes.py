@@ -223,3 +223,22 @@ def test_schedule_free_optimizer_is_refused(project, has_ranks):
 def test_trial_refuses_an_evaluation_that_reads_what_steps_set(project):
     project.tiny(SCRIPT, READ_BY_EVALUATE["model.gain"])
     assert_contains(project.error(), "The affected metrics are score", "model.gain")
+
+
+def test_harmless_attribute_rebuilds_a_rank_only_twice_in_an_epoch(project):
+    code = """
+def factor(state, batch, progress):
+    state['model'].module.latest = progress.step
+    return 1.0"""
+    replica = interface.import_script(json.dumps(project.linear(code).spec), True, False, None, 1)
+    replica.build(STEPS_PER_EPOCH, 4 * STEPS_PER_EPOCH, 0, None)
+    checks = interface.create_checks(replica)
+    rebuilding_steps = []
+    for step in range(2 * STEPS_PER_EPOCH):
+        checks.probe(replica.request_batch(True, 0, [0, 1]), step, 0)
+        setup_calls = replica.ranks.setup_calls
+        if checks.has_new_drift():
+            checks.check_drift(replica.request_batch(True, 0, [0, 1]), step, None)
+        if replica.ranks.setup_calls > setup_calls:
+            rebuilding_steps.append(step)
+    assert rebuilding_steps == [0, 1, STEPS_PER_EPOCH]

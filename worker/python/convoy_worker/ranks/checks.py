@@ -13,6 +13,7 @@ part (the rest).
 
 import contextlib
 import re
+from collections import Counter
 from typing import Any
 
 from convoy_worker.data.datasets import BatchSource
@@ -52,6 +53,8 @@ from convoy_worker.state.format import MODEL_PREFIX
 PAIR = (0, 1)
 # The private tensors with the single numbers of callbacks, and with the logs that an adapter keeps.
 TRAINER_NUMBERS = (f"{ROOT}.{TRACKED}.tensors.{SCALARS}", f"{ROOT}.objects.")
+# Each check of drift rebuilds rank 0. One is too few, since its step may set the attribute anew.
+DRIFT_CHECKS_PER_EPOCH = 2
 MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
 
 
@@ -84,6 +87,8 @@ class RankChecks(Checks):
         self.harmless_drift: set[str] = set()
         # The epoch in which each drifted attribute first passed that check.
         self.first_checked_epochs: dict[str, int] = {}
+        # How often each has passed it, by its name and the epoch.
+        self.passed_checks: Counter[tuple[str, int]] = Counter()
         # The saved attributes of a LightningModule or a callback may include timestamps, so in that
         # case probes ignore the plain values in a rank's state.
         self.may_store_times = saves_attributes
@@ -348,8 +353,12 @@ class RankChecks(Checks):
         """Compares rank 0 with a rebuilt copy, as a resumed job or another worker would have it."""
         when = f"between a running rank and a copy restored from its state after step {step + 1}"
         drift = self.drift_since_setup()
+        epoch = step // self.replica.steps_per_epoch
+        names = set(map(container_of, drift)) - self.harmless_drift
+        if all(self.passed_checks[name, epoch] >= DRIFT_CHECKS_PER_EPOCH for name in names):
+            return
         trained = self.probe(source, step, 0)
-        # This replaces the trained rank 0, so it must follow the two lines above.
+        # This replaces the trained rank 0, so it must follow the probe and `drift`.
         changed_metrics = self.find_changed_metrics(validation, step) if validation else []
         # Replace rank 0 with a new one, which the next probe restores from the snapshot.
         self.ranks.build(0)
@@ -360,8 +369,8 @@ class RankChecks(Checks):
         if changed_metrics:
             raise self.evaluation_fault(when, changed_metrics, drift)
         # After `if epoch == 9: head.use_l1 = True`, a rebuilt rank differs only in a later epoch.
-        epoch = step // self.replica.steps_per_epoch
-        for name in map(container_of, drift):
+        for name in names:
+            self.passed_checks[name, epoch] += 1
             if self.first_checked_epochs.setdefault(name, epoch) != epoch:
                 self.harmless_drift.add(name)
 
