@@ -76,3 +76,20 @@ def test_checkpoint_with_ranks_refuses_other_tensors_that_have_overflowed(projec
     group.workers[0].call("check", 1)
     with pytest.raises(groups.ScriptFailed, match=f"^{name}.* in step 2"):
         group.train(1).workers[0].call("check", 2)
+
+
+def test_checkpoint_refuses_an_average_that_has_overflowed_in_a_callback(project, lightning):
+    code = """
+class Overflowing(Average):
+    def on_train_batch_end(self, trainer, module, *_):
+        self.average = [average / (2 - trainer.global_step) for average in self.average]
+        self.recall = torch.full([2], torch.nan if trainer.global_step > 1 else 1.0)
+OPTIONS["callbacks"] += [Overflowing()]
+main()"""
+    project.write("lightning_trainer.py", code).set(python={"main": True, "form": "step"})
+    groups.Worker.check = lambda worker, steps: worker.replica.check_weights(steps)
+    group = groups.Group(project.set(training={"global_batch": 4, "data_shards": 1})).train(1)
+    group.workers[0].call("check", 1)
+    with pytest.raises(groups.ScriptFailed, match=r"^`Overflowing.average\[0\]`.* step 2") as error:
+        group.train(1).workers[0].call("check", 2)
+    assert "recall" not in str(error.value)
