@@ -7,9 +7,6 @@ use convoy_common::spec::JobSpec;
 /// States the shard sizes, and which settings make them equal and even. Returns `None` if they
 /// already are.
 pub(crate) fn hint(spec: &JobSpec, plan: &EpochPlan) -> Option<String> {
-    if spec.has_equal_shards() {
-        return None;
-    }
     if spec.has_short_last_batch() {
         let is_short = !plan
             .samples()
@@ -17,6 +14,9 @@ pub(crate) fn hint(spec: &JobSpec, plan: &EpochPlan) -> Option<String> {
         let hint = "an epoch's last batch is short. If your code needs a constant batch size, set \
                     training.drop_last = true";
         return is_short.then(|| hint.to_owned());
+    }
+    if spec.has_equal_shards() {
+        return None;
     }
     let samples = plan.samples();
     let shards = u64::from(plan.data_shards());

@@ -27,6 +27,6 @@ def test_long_generator_keeps_its_precision_lengths_and_configurations(project):
     project.write("hugging_face_generator.py")
     project.set(python={"main": True, "accept": ["token_weights"]})
     project.set(training={"precision": "bf16", "global_batch": 8})
-    assert_contains(project.warnings(), "validation batches have up to 2 samples")
+    assert_contains(project.refusal(), "validation batches have the size of a data shard")
     assert '"min_length": 24' in Path("data/files/generation_config.json").read_text()
     assert Path("data/files/tokenizer.json").exists()

@@ -407,9 +407,20 @@ def test_loss_form_is_refused_if_its_epochs_would_be_shorter(project):
     assert_contains(in_loss_form(project).error(), "the short last step")
 
 
+def test_loss_form_is_refused_for_a_short_step_of_accumulated_batches(project):
+    code = (
+        PLAIN
+        + """options["train_dataset"] = texts(30)
+transformers.Trainer.model_accepts_loss_kwargs = property(lambda _: False, lambda *_: None)"""
+    )
+    in_loss_form(write(project, code, shards=2)).set(python={"accept": ["validation_batch"]})
+    assert_contains(project.refusal(), "the last 6 samples", 'python.form = "step"')
+
+
 @pytest.mark.parametrize(("strategy", "samples"), [("epoch", 7), ("no", 0)])
 def test_plain_script_keeps_the_loss_form_and_its_evaluations(project, strategy, samples):
-    write(project, PLAIN, shards=1, eval_strategy=strategy, **UNACCUMULATED)
+    arguments = UNACCUMULATED | {"eval_strategy": strategy, "per_device_eval_batch_size": 8}
+    write(project, PLAIN, shards=1, **arguments)
     report = in_loss_form(project).validate(["python.form"])
     assert not report["needed_keys"]
     assert report["validation_samples"] == samples

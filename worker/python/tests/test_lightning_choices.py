@@ -171,6 +171,7 @@ Module.configure_optimizers = configure_optimizers"""
 def test_script_with_only_what_convoy_does_keeps_the_loss_form(project):
     code = f"""
 OPTIONS.update(callbacks=[{STOPPER}, callbacks.LearningRateMonitor()], limit_test_batches=2)
+Module.val_dataloader = Module.train_dataloader
 Module.test_step = Module.on_fit_end = lambda *_: None"""
     project.set(python={"sampler": True}, training={"patience": 2, "best_by": "loss"})
     script = load(project, code, "loss")
@@ -324,3 +325,44 @@ Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, worker_init
     script = load(project, code, form)
     script.functions["dataset"]()
     assert_contains("\n".join(map(str, script.warning_log.warnings.values())), "worker_init_fn")
+
+
+ACCUMULATES = """
+Module.has_batch_norm = False
+Module.train_dataloader = lambda self: DataLoader(samples({}, 0), 4, shuffle=True)
+Module.val_dataloader = lambda self: DataLoader(samples(8, 1), 4)
+OPTIONS["accumulate_grad_batches"] = 2"""
+
+
+@pytest.mark.parametrize(("samples", "is_refused"), [(22, True), (20, True), (24, False)])
+def test_short_step_of_accumulated_batches_asks_for_the_step_form(project, samples, is_refused):
+    script = load(project, ACCUMULATES.format(samples), "loss")
+    assert ("short_last_step" in script.refusals.found) == is_refused
+    assert ("form" in needed()) == is_refused
+
+
+@pytest.mark.parametrize(("size", "is_refused"), [(3, True), (8, True), (4, False)])
+def test_validation_batch_of_another_size_asks_for_the_step_form(project, size, is_refused):
+    code = f"Module.val_dataloader = lambda self: DataLoader(samples(9, 1), {size})"
+    script = load(project, code, "loss")
+    assert ("validation_batch" in script.refusals.found) == is_refused
+    assert ("form" in needed()) == is_refused
+
+
+UPLOADS = """
+class Upload(pl.Callback):
+    def {}(self, trainer, module):
+        if trainer.current_epoch == 2:
+            self.upload(trainer)
+    def upload(self, trainer):
+        trainer.logger.experiment.log_artifact("best.pt")
+class Unused(pl.Callback):
+    def on_train_epoch_end(self, trainer, module):
+        wandb.save("best.pt")
+OPTIONS["callbacks"] += [Upload()]"""
+
+
+@pytest.mark.parametrize(("hook", "count"), [("on_train_epoch_end", 1), ("on_train_end", 0)])
+def test_upload_in_a_later_epoch_is_refused_before_the_first_step(project, hook, count):
+    script = load(project, UPLOADS.format(hook), "step")
+    assert len(script.refusals.found.get("tracker_uploads", [])) == count

@@ -443,7 +443,8 @@ def test_read_errors_in_comparisons_end_no_job():
 def test_pools_and_subprocesses_that_loaders_would_share_are_named():
     def hazards(data):
         refusals = Refusals([])
-        refuse_fork_hazards(Attributes({"dataset": Samples(data, None)}), refusals.refuse)
+        script = types.SimpleNamespace(modules=list, refuse_unless_accepted=refusals.refuse)
+        refuse_fork_hazards({"dataset": Samples(data, None)}, script)
         return refusals.found.get("forked_objects")
 
     with (

@@ -92,12 +92,26 @@ plain_loss = loss
 def loss(model, batch, progress):
     {}
     return plain_loss(model, batch, progress)"""
+POOL = """
+import concurrent.futures
+pool = concurrent.futures.ThreadPoolExecutor()
+plain_item = Points.__getitem__
+def read(points, index):
+    return pool and plain_item(points, index)
+"""
+AVERAGE = """
+plain_setup = setup
+def setup(device):
+    state = plain_setup(device)
+    state['ema'] = [weight.detach().clone() for weight in state['model'].parameters()]
+    return state | {}"""
 # For each name in `python.accept`: the script that it extends, and the code.
 DIFFERENCES = {
     "collectives": ("tiny", IN_LOSS.format("torch.distributed.all_reduce(torch.ones(1))")),
     "eval_mode": ("tiny", "model = lambda: [(m := Network(0)), m.layers.eval()][0]"),
-    "forked_objects": ("tiny", "import concurrent.futures as f\npool = f.ThreadPoolExecutor()"),
+    "forked_objects": ("tiny", POOL + "Points.__getitem__ = lambda *item: read(*item)"),
     "global_rank": ("linear", "RANK = torch.distributed.get_rank()"),
+    "unfetched_average": ("linear", AVERAGE),
     "unused_functions": ("tiny", "def after_steps(model, progress): pass"),
     "evaluation_collectives": (
         "linear",
@@ -138,3 +152,39 @@ def test_buffer_that_training_adds_is_refused(project):
     replica.apply(0, None, 1.0)
     with pytest.raises(ScriptError, match=r"added or removed model\.late.*new_tensors"):
         replica.buffer_check.check_names()
+
+
+def test_pool_that_no_dataset_uses_is_not_refused(project):
+    assert project.tiny(POOL, IN_LOSS.format("assert pool")).refusal() == ""
+
+
+def test_average_is_not_refused_if_a_module_can_hold_it(project):
+    assert project.linear(AVERAGE.format("{'copy': nn.Linear(8, 4)}")).refusal() == ""
+
+
+@pytest.mark.parametrize(("samples", "is_refused"), [(88, False), (89, True), (84, True)])
+def test_short_last_batch_is_refused_unless_ranks_get_equal_parts(project, samples, is_refused):
+    project.linear().set(training={"short_last_batch": True})
+    project.set(python={"parameters": {"samples": samples}})
+    assert ("uneven_ranks" in project.refusal()) == is_refused
+    assert project.set(training={"drop_last": True}).refusal() == ""
+
+
+def test_rank_that_only_a_late_step_reads_is_found_by_the_check(project):
+    helper = "def is_main():\n    return torch.distributed.get_rank() == 0"
+    project.tiny(helper, IN_LOSS.format("progress.step == 19 and is_main()"))
+    assert project.choose("python.ranks") == {"python.ranks": True}
+
+
+def test_refusal_that_the_script_catches_still_fails_the_step(project):
+    code = """
+def after_step(model, progress):
+    try:
+        torch.distributed.all_reduce(torch.ones(1))
+    except Exception:
+        pass"""
+    replica = interface.import_script(json.dumps(project.tiny(code).spec), False, False, None, 4)
+    replica.build(5, 20, 0, None)
+    replica.enforce_refusals()
+    with pytest.raises(ScriptError, match="collectives"):
+        replica.apply(0, None, 1.0)

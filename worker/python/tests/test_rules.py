@@ -259,3 +259,8 @@ def loss(model, batch, progress):
     Path("train.py").write_text(code)
     report = project.validate()
     assert ("summed_loss" in report.get("names_to_accept", [])) == is_refused
+
+
+@pytest.mark.parametrize(("code", "seed"), [("torch.manual_seed(7)", 7), ("", None)])
+def test_seed_that_a_script_sets_at_its_import_becomes_that_of_the_job(project, code, seed):
+    assert project.tiny(code).choose("training.seed").get("training.seed") == seed

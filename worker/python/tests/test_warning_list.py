@@ -16,9 +16,6 @@ LIKE_THE_LIBRARY = "the library would not use it either"
 
 # By code, and then by the module and function that warn.
 REASONS = {
-    Code.BATCH_SIZE: {
-        "frameworks.recipe.check_validation_batch": "the same samples are evaluated and weighted",
-    },
     Code.CHANGED_CODE: {
         "diagnostics.checks.new_warnings": "it reports the user's own edit during the job",
         "script.sources.on_import": "the module is the user's; only an edit would go unnoticed",

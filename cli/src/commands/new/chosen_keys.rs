@@ -14,7 +14,7 @@ use super::data_keys::to_toml;
 
 pub(super) const MAIN: &str = "python.main";
 pub(super) const FORM: &str = "python.form";
-pub(super) const RANKS: &str = "python.ranks";
+const RANKS: &str = "python.ranks";
 pub(super) const DECODE: &str = "python.decode";
 pub(super) const TRAIN: &str = "data.train";
 pub(super) const TEST: &str = "data.test";
@@ -31,6 +31,7 @@ pub(super) const DATA_SHARDS: &str = "training.data_shards";
 pub(super) const DROP_LAST: &str = "training.drop_last";
 pub(super) const PRECISION: &str = "training.precision";
 pub(super) const BEST_BY: &str = "training.best_by";
+const SEED: &str = "training.seed";
 const EVALUATION_INTERVAL: &str = "training.evaluate_every_steps";
 
 const FROM_TRAINER: Option<&str> = Some("from the script's Trainer");
@@ -73,7 +74,7 @@ const KEYS: [(&str, Option<&str>); 27] = [
     (DATA_SHARDS, None),
     (PRECISION, FROM_TRAINER),
     (DROP_LAST, FROM_TRAINER),
-    ("training.seed", FROM_TRAINER),
+    (SEED, FROM_TRAINER),
     ("training.patience", FROM_TRAINER),
     (BEST_BY, FROM_TRAINER),
     ("training.best_is", FROM_TRAINER),
@@ -166,7 +167,7 @@ impl ChosenKeys {
             let value = self.get(key)?;
             let comment = match *key {
                 FORM if self.has(MAIN) => "the Trainer's own loop runs each step, with its hooks",
-                EPOCHS if !self.has(MAIN) => "from the script",
+                EPOCHS | SEED if !self.has(MAIN) => "from the script",
                 _ => (*comment)?,
             };
             Some(printable(&format!("{name} = {value}   # {comment}")) + "\n")

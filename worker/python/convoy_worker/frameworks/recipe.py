@@ -14,6 +14,7 @@ from torch.utils import data
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need, withdraw
 from convoy_worker.script.script import Script
+from convoy_worker.script.terms import STEP_FORM_CURE
 from convoy_worker.training.logged_values import MAX_NAME_BYTES
 
 # BatchNorm needs two samples. Must match `common/src/partition.rs`.
@@ -164,14 +165,35 @@ class Recipe:
     def shard_size(self) -> float:
         return self.script.training["global_batch"] / self.script.training["data_shards"]
 
-    def check_validation_batch(self, size: int | None) -> None:
-        if size and size < self.shard_size():
-            self.script.warn(
-                Code.BATCH_SIZE,
-                f"validation batches have up to {self.shard_size():g} samples instead of the "
-                f"Trainer's {size}, because Convoy uses the size of a data shard",
-                "check that no metric depends on batch size or padding",
+    def check_validation_batch(self, size: int | None, training_size: int | None) -> None:
+        """The "loss" form validates in batches of a data shard's size."""
+        if size != training_size:
+            self.refuse_loss_form(
+                "validation_batch",
+                f"validation batches have the size of a data shard instead of the Trainer's {size}"
+                ", which changes a metric that depends on the batch or its padding",
             )
+
+    def check_accumulation(self, loader: Any, accumulation: int, devices: int) -> None:
+        """In the "loss" form, all samples of a step have the same weight. A Trainer weighs its
+        accumulated batches instead, which differs if a pass ends with a short step.
+        """
+        has_plain_batches = sampler_of(loader) is not loader.batch_sampler
+        if accumulation == 1 or not has_plain_batches or loader.batch_sampler.drop_last:
+            return
+        samples = batch_count(sampler_of(loader)) or len(loader.dataset)
+        if rest := samples % (loader.batch_sampler.batch_size * accumulation * devices):
+            self.refuse_loss_form(
+                "short_last_step",
+                f"the last {rest} samples of each epoch are spread evenly over {accumulation} "
+                "accumulated batches, and so get other weights than in the Trainer",
+            )
+
+    def refuse_loss_form(self, name: str, what_changes: str) -> None:
+        """A job can't change its form, so one that has started may accept the difference."""
+        if name not in self.script.refusals.accepted:
+            need("python.form", "step")
+        self.script.refuse_unless_accepted(name, what_changes, STEP_FORM_CURE)
 
     def declare_length(
         self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None

@@ -7,6 +7,7 @@ not have installed.
 
 import sys
 
+from convoy_worker.frameworks.step_log import find_uploads
 from convoy_worker.process import versions
 from convoy_worker.script.script import Script
 
@@ -33,6 +34,8 @@ def adapt(script: Script) -> None:
         from convoy_worker.frameworks.lightning import forms
 
         forms.adapt(script)
+    if call and script.runs_trainer_loop:
+        find_uploads(script, call)
 
 
 def check_version(script: Script, library: versions.Library, package: str) -> None:

@@ -3,6 +3,7 @@ job's logged values, and images its images.
 """
 
 import contextlib
+import re
 import weakref
 from collections.abc import Iterator, Mapping
 from numbers import Real
@@ -14,12 +15,23 @@ from torch import Tensor
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import calling_line
+from convoy_worker.script.call_graph import CallGraph, mentions
 from convoy_worker.script.script import Script
-from convoy_worker.script.trackers import Receiver
+from convoy_worker.script.takeover import TrainerCall
+from convoy_worker.script.trackers import UPLOAD_METHODS, Receiver
 from convoy_worker.training import images, reports
 
 # Trainers and hooks add these to the values that they log.
 COUNTERS = ("epoch", "step")
+# The hooks of both Trainers that run within steps.
+STEP_HOOK = re.compile(
+    r"on_(train_batch|train_epoch|validation|epoch|step|substep)_\w+|on_(evaluate|log)"
+    r"|(training|validation)_step"
+)
+UPLOAD_CALL = re.compile(
+    r"(.*\.)?(wandb|mlflow|experiment)(\.\w+)?\."
+    rf"({'|'.join(map(re.escape, UPLOAD_METHODS))}|link_model|save)"
+)
 
 
 class StepLog:
@@ -104,8 +116,28 @@ def log_image(name: object, image: Any) -> None:
 def note_upload(function: str) -> None:
     """Outside steps nothing is lost, since the rest of the script repeats the call."""
     if log := StepLog.by_rank.get(Rank.current):
-        log.script.refuse_unless_accepted(
-            "tracker_uploads",
-            f"{calling_line(log.script.path)}: {function}() stores nothing during training",
-            "save the file in $CONVOY_OUTPUT_DIR instead, or upload it after the training call",
-        )
+        refuse_upload(log.script, calling_line(log.script.path), function)
+
+
+def find_uploads(script: Script, call: TrainerCall) -> None:
+    """Finds the uploads that hooks make only in some steps, such as after a best epoch."""
+    if not mentions(script, "wandb", "mlflow", "experiment"):
+        return
+    if call.is_lightning:
+        owners = [call.arguments["model"], *call.trainer.callbacks]
+    else:
+        owners = [call.trainer, *call.trainer.callback_handler.callbacks]
+    classes = {kind.__name__ for owner in owners for kind in type(owner).__mro__}
+    graph = CallGraph(script)
+    methods = [function for function in graph.functions if function.owner in classes]
+    hooks = [method for method in methods if STEP_HOOK.fullmatch(method.name)]
+    for line, function in graph.find_calls(hooks, UPLOAD_CALL):
+        refuse_upload(script, line, function)
+
+
+def refuse_upload(script: Script, line: str, function: str) -> None:
+    script.refuse_unless_accepted(
+        "tracker_uploads",
+        f"{line}: {function}() stores nothing during training",
+        "save the file in $CONVOY_OUTPUT_DIR instead, or upload it after the training call",
+    )

@@ -9,6 +9,7 @@ import contextlib
 import functools
 import inspect
 import os
+import re
 import traceback
 import types
 from collections.abc import Callable, Iterator
@@ -19,10 +20,13 @@ import torch
 
 from convoy_worker import patches
 from convoy_worker.process.job_code import is_job_code
+from convoy_worker.script.call_graph import CallGraph, mentions
 from convoy_worker.script.refusals import Refuse
+from convoy_worker.script.script import Script
 
 WORLD_SIZE = "get_world_size"
 RANK = "get_rank"
+RANK_CALL = re.compile(rf"(\w+\.)*{RANK}")
 MAX_REPORTED_CALLS = 10
 # The first folds a traced call into a constant, and the second runs it as a node of the graph.
 TRACER_MODULES = ("torch._dynamo.variables", "torch._dynamo.utils")
@@ -110,16 +114,28 @@ class CollectiveCheck:
             caller = package_of(callers[0])
         if name == RANK:
             if self.is_in_loss and own is callers[0]:
-                self.refuse(
-                    "global_rank",
-                    f"{RANK}() in {caller} is 0 for all {self.data_shards} data shards",
-                    "to give each shard a rank of its own, set python.ranks = true",
-                )
+                self.refuse_rank(caller)
             return
         what_changes = self.describe(name, caller)
         self.reported.add(what_changes)
         cure = "if the result needs the whole batch, set python.ranks = true"
         self.refuse("collectives", what_changes, cure)
+
+    def find_rank_calls(self, script: Script) -> None:
+        """Finds the calls that `loss` makes only in some steps, such as those in which it logs."""
+        if self.data_shards == 1 or script.is_main or not mentions(script, RANK):
+            return
+        graph = CallGraph(script)
+        losses = [function for function in graph.functions if function.name == "loss"]
+        for line, _ in graph.find_calls(losses, RANK_CALL):
+            self.refuse_rank(line)
+
+    def refuse_rank(self, caller: str) -> None:
+        self.refuse(
+            "global_rank",
+            f"{RANK}() in {caller} is 0 for all {self.data_shards} data shards",
+            "to give each shard a rank of its own, set python.ranks = true",
+        )
 
     def describe(self, name: str, caller: str) -> str:
         effect = "returns 1, so code that depends on it sees" if name == WORLD_SIZE else "sees"

@@ -75,6 +75,7 @@ class LossReplica(Replica):
     def adapt_script(self) -> None:
         """Lets a framework's adapter report the collectives that it replaces."""
         self.script.note_collective = self.collectives.note_call
+        self.collectives.find_rank_calls(self.script)
 
     def build_model(self) -> dict[str, Any]:
         self.seeder.seed("model")

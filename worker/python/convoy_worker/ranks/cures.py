@@ -42,3 +42,8 @@ UNSAVED_ENTRY_CURES = (
     "if no step needs the earlier changes, create the object in each step",
     "if it is only a log or a cache, keep it in a global variable",
 )
+PENDING_NOTE = (
+    "a step leaves gradients that no optimizer has applied yet, so Convoy has to save them after "
+    "each step. It is faster to accumulate within one step, or to call zero_grad() if they are not "
+    "needed"
+)

@@ -33,12 +33,14 @@ from convoy_worker.distributed.rank import Rank, World
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.heap import Heap
 from convoy_worker.ranks import optimizer_hooks
+from convoy_worker.ranks.cures import PENDING_NOTE
 from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.ranks.fork import Parent, load_with_own_schedules
 from convoy_worker.ranks.libraries import accelerate, installation
 from convoy_worker.ranks.local_ranks import LocalRank, LocalRanks
 from convoy_worker.ranks.own_tensors import own_tensors
 from convoy_worker.ranks.readout import Readout
+from convoy_worker.ranks.refusals import refuse_uneven_ranks, refuse_unfetched_average
 from convoy_worker.ranks.shorthand import Shorthand
 from convoy_worker.ranks.snapshot import Recipe, Update, with_prefix
 from convoy_worker.ranks.state import Captured
@@ -54,11 +56,6 @@ from convoy_worker.training.replica import AUTOCAST_TYPES
 # The JSON part of a rank's state is encoded and sent in every step, so warn if it exceeds this
 # size.
 LARGE_JSON_BYTES = 1 << 18
-PENDING_NOTE = (
-    "a step leaves gradients that no optimizer has applied yet, so Convoy has to save them after "
-    "each step. It is faster to accumulate within one step, or to call zero_grad() if they are not "
-    "needed"
-)
 
 
 class RankReplica(TrainerLoopReplica):
@@ -84,6 +81,7 @@ class RankReplica(TrainerLoopReplica):
         optimizer_hooks.install(self)
 
     def build_model(self) -> dict[str, Any]:
+        refuse_uneven_ranks(self.script, self.sample_counts()[0])
         _, raw_test_samples = self.script.stream_samples
         if self.datasets.validation_samples or self.script.has_data or raw_test_samples:
             self.require_evaluate()
@@ -92,6 +90,7 @@ class RankReplica(TrainerLoopReplica):
         )
         self.script.state_of_rank_zero = lambda: self.ranks.get_as_rank_zero(0).state.root
         first = self.ranks.get(0).state
+        refuse_unfetched_average(first, self.refusals.refuse)
         self.sizes = [parameter.numel() for parameter in first.optimized_parameters()]
         self.has_peers = True
         self.failed_shard: int | None = None

@@ -250,7 +250,11 @@ class Script(Hooks):
 
     def call(self, name: str, *arguments: Any) -> Any:
         """Calls a function of the contract. One that the script lacks returns None."""
-        return self.bound[name](*arguments) if name in self.bound else None
+        result = self.bound[name](*arguments) if name in self.bound else None
+        # The script's own `except` may have caught a refusal.
+        if self.refusals.is_enforced:
+            self.refusals.enforce()
+        return result
 
     def bind(
         self, function: Callable[..., Any], contract: tuple[str, ...] = ()

@@ -1,16 +1,21 @@
-"""Finds the batch size and the number of epochs that a script states in its own code, so that
-`convoy new` can write them into the spec. Where a script leaves doubt, that command asks the user.
+"""Finds the batch size, the number of epochs and the seed that a script states in its own code, so
+that `convoy new` can write them into the spec. Where a script leaves doubt, that command asks.
 """
 
 import argparse
 import inspect
+import os
 import types
+
+import torch
 
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 
 # A larger value is assumed not to be a batch size.
 MAX_STATED = 2**16
+# The largest seed that Lightning accepts. Convoy's own seed of the import has 64 bits.
+MAX_SCRIPT_SEED = 2**32 - 1
 TRAINING_FUNCTIONS = (
     "dataset",
     "collate",
@@ -60,14 +65,6 @@ def declare_stated_batch(script: Script, data_shards: int, is_needed_early: bool
         need("training.drop_last", True)
 
 
-def keeps_short_batch(script: Script) -> bool:
-    """Whether the job plans all draws of a sampler; see `JobSpec::plans_all_draws`."""
-    training = script.training
-    is_overridden = training.get("drop_last") or training.get("steps")
-    is_requested = bool(training.get("short_last_batch")) and not is_overridden
-    return is_requested or script.runs_trainer_loop
-
-
 def stated_loader_batch(script: Script) -> int | None:
     """The batch size of one process."""
     return script.loader_batch_size or only_count(stated_values(script, BATCH_NAMES))
@@ -78,6 +75,16 @@ def stated_epochs(script: Script) -> int | None:
     if stated_values(script, STEP_LIMIT_NAMES):
         return None
     return only_count(stated_values(script, EPOCH_NAMES))
+
+
+def suggest_seed() -> None:
+    """Has `convoy new` copy the argument of `seed_everything` or `torch.manual_seed`, so that runs
+    with different seeds also differ under Convoy. Call this right after the script's import.
+    """
+    text = os.environ.get("PL_GLOBAL_SEED", "")
+    seed = int(text) if text.isdecimal() else torch.initial_seed()
+    if seed <= MAX_SCRIPT_SEED:
+        need("training.seed", seed)
 
 
 def only_count(values: set[float]) -> int | None:

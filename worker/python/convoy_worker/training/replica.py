@@ -39,7 +39,7 @@ from convoy_worker.script.refusals import Refusals
 from convoy_worker.script.script import Adapt, Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.script.sources import Sources
-from convoy_worker.script.stated_batch import declare_stated_batch, stated_epochs
+from convoy_worker.script.stated_batch import declare_stated_batch, stated_epochs, suggest_seed
 from convoy_worker.state.sharded_optimizer import replace_sharded_optimizer
 from convoy_worker.tensors.compilation import never_run_uncompiled, report_compilations
 from convoy_worker.tensors.gpu import digest_on
@@ -104,8 +104,10 @@ class Replica(CheckFiles, BatchLoading, ABC):
         self.script = Script(path, spec, provided, self.warning_log, self.refusals, adapt)
         self.script.notes += versions.PYTHON.notes(platform.python_version())
         self.script.notes += versions.TORCH.notes(torch.__version__)
-        if not self.script.is_main and (epochs := stated_epochs(self.script)):
-            need("training.epochs", epochs)
+        if not self.script.is_main:
+            suggest_seed()
+            if epochs := stated_epochs(self.script):
+                need("training.epochs", epochs)
         self.adapt_script()
         self.datasets = Datasets(self.script, self.seeder)
         self.sampler = None
@@ -250,7 +252,7 @@ class Replica(CheckFiles, BatchLoading, ABC):
         self.seeder.find_generators(self.attributes)
         rules = Rules(self.is_bitwise, self.keeps_comparing)
         self.sources.complete()
-        refuse_fork_hazards(Attributes(dataset_roots, modules), self.refusals.refuse)
+        refuse_fork_hazards(dataset_roots, script)
         sample_check = SampleCheck(datasets, modules, rules, self.warning_log.warn)
         # This forks the loader processes, which inherit the datasets and the seeder as they are
         # now. `ReadAhead` starts a thread, so it must come afterwards.

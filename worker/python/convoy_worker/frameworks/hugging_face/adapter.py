@@ -50,6 +50,8 @@ def adapt(script: Script, call: TrainerCall) -> None:
     devices = recipe.job_devices(schedule.batch_size, trainer.args.gradient_accumulation_steps, 1)
     job_schedule = read_schedule(call, loader, devices)
     check_last_step(script, loader, job_schedule)
+    if script.form == "loss":
+        recipe.check_accumulation(loader, trainer.args.gradient_accumulation_steps, devices)
     declare_recipe(recipe, trainer, loader, job_schedule)
     report_unsupported(script, call)
     if script.form == "step":

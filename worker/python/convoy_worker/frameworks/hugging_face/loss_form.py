@@ -55,7 +55,9 @@ def adapt(script: Script, call: TrainerCall, train_loader: Any) -> None:
             loader = streams.validation_loader(
                 script, unwrapped(loader), lambda feature: require_step_form([feature])
             )
-        Recipe(script).check_validation_batch(trainer.args.per_device_eval_batch_size)
+        Recipe(script).check_validation_batch(
+            trainer.args.per_device_eval_batch_size, trainer.args.per_device_train_batch_size
+        )
         script.functions.update(
             validation_dataset=lambda: loader.dataset,
             validation_collate=lambda samples: loader.collate_fn(samples),

@@ -94,6 +94,7 @@ def check_last_step(script: Script, call: TrainerCall, loader: Any) -> None:
         is_dropped = drops_short_step(script, loader, math.ceil(batches / (accumulation * devices)))
     if is_dropped:
         require_step_form("it would drop the short last step of each epoch")
+    Recipe(script).check_accumulation(loader, accumulation, devices)
 
 
 def setting_reasons(call: TrainerCall, module: Any) -> Iterator[str]:

@@ -5,10 +5,6 @@ optimization uses the "step" form, in which the script does. That form runs the 
 script that calls `fit()`, and `choice` requires it wherever the other would differ.
 """
 
-import os
-
-import torch
-
 from convoy_worker.frameworks.lightning.adapter import Adapter
 from convoy_worker.frameworks.lightning.choice import check_loss_form
 from convoy_worker.frameworks.lightning.loop.adapter import LoopAdapter
@@ -16,12 +12,9 @@ from convoy_worker.frameworks.lightning.main import MainAdapter
 from convoy_worker.frameworks.lightning.manual import ManualOptimization
 from convoy_worker.frameworks.lightning.refusals import refuse_unsupported_settings
 from convoy_worker.process.errors import ScriptError
-from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
+from convoy_worker.script.stated_batch import suggest_seed
 from convoy_worker.script.terms import LIGHTNING
-
-# The largest seed that Lightning accepts. Convoy's own seed of the import has 64 bits.
-MAX_SCRIPT_SEED = 2**32 - 1
 
 
 def adapt(script: Script) -> None:
@@ -67,13 +60,3 @@ def adapt(script: Script) -> None:
         functions.update(
             evaluate=adapter.evaluate, metrics=adapter.metrics, summarize=adapter.summarize
         )
-
-
-def suggest_seed() -> None:
-    """Has `convoy new` copy the argument of `seed_everything` or `torch.manual_seed`, so that runs
-    with different seeds also differ in their sample order and augmentation.
-    """
-    text = os.environ.get("PL_GLOBAL_SEED", "")
-    seed = int(text) if text.isdecimal() else torch.initial_seed()
-    if seed <= MAX_SCRIPT_SEED:
-        need("training.seed", seed)

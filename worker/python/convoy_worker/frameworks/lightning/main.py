@@ -93,7 +93,8 @@ class MainAdapter(Adapter):
     def validation_dataset(self) -> Any:
         split = self.validation_split
         if split and split.loader is not None:
-            Recipe(self.script).check_validation_batch(split.loader.batch_size)
+            training_size = self.script.loader_batch_size
+            Recipe(self.script).check_validation_batch(split.loader.batch_size, training_size)
         return super().validation_dataset()
 
     def epoch_progress(self, progress: Progress) -> Progress:
