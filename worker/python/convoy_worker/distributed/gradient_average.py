@@ -37,8 +37,8 @@ from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.job_code import calling_line
 from convoy_worker.tensors.distortion import distort
-from convoy_worker.tensors.gpu_sums import Gradients
 from convoy_worker.tensors.gpu import digest_on
+from convoy_worker.tensors.gpu_sums import Gradients
 from convoy_worker.tensors.gradients import ABSENT, GradientHook
 
 # The original, saved before `data_parallel.install` replaces it with `backward` below.
