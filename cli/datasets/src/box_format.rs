@@ -86,6 +86,20 @@ pub(crate) fn guess(boxes: &[RawBox]) -> BoxFormatGuess {
     }
 }
 
+/// The formats that `boxes` may have, as far as their numbers show without the images' sizes.
+pub(crate) fn possible_formats(boxes: &[[f64; 4]]) -> Vec<BoxFormat> {
+    let is_possible = |format: &BoxFormat| {
+        let is_wrong = |numbers: &&[f64; 4]| {
+            let [left, top, right, bottom] = format.edges(**numbers);
+            let is_outside = left < -TOLERANCE * right || top < -TOLERANCE * bottom;
+            is_outside || right <= left || bottom <= top
+        };
+        boxes.iter().filter(is_wrong).count() as f64 <= MARGIN * boxes.len() as f64
+    };
+    let formats = [BoxFormat::Cxcywh, BoxFormat::Xyxy, BoxFormat::Xywh];
+    formats.into_iter().filter(is_possible).collect()
+}
+
 /// Warns if boxes that were read in the default format fit their images better in another.
 pub(crate) fn check_default(files: &Files, list: &SampleList) -> Option<Diagnostic> {
     // `cells` has `fields` entries for each image, one image after another.

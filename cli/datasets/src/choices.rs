@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use convoy_common::spec::DataLayout;
+use convoy_common::spec::{BoxFormat, DataLayout};
 
 /// The user's flags for choosing among several interpretations of a dataset.
 #[derive(Clone, Debug, Default)]
@@ -13,6 +13,8 @@ pub struct LayoutChoices {
     pub labels: Option<PathBuf>,
     /// The columns of the main target.
     pub columns: Vec<String>,
+    /// Replaces the guessed format of boxes.
+    pub box_format: Option<BoxFormat>,
     /// Use only the split that the user named, even if it is the training split.
     pub is_exact: bool,
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use convoy_common::spec::{DataLayout, LabelsSpec, TaskName};
+use convoy_common::spec::{BoxFormat, DataLayout, LabelsSpec, TaskName};
 use convoy_common::task::{FieldKind, Task};
 use convoy_data::images::layouts::{is_mask, main_target};
 use convoy_data::images::lookup::parent;
@@ -32,6 +32,8 @@ pub(crate) struct DatasetPart {
     pub(crate) evidence: String,
     /// Guesses that the user should check.
     pub(crate) notes: Vec<String>,
+    /// The formats that the boxes fit as well as that of `labels_spec`.
+    pub(crate) other_box_formats: Vec<BoxFormat>,
     /// A `convoy new` flag that would use the same labels for another task, with an explanation.
     pub(crate) other_task_hint: Option<String>,
 }
@@ -156,6 +158,7 @@ impl DatasetPart {
             classes: BTreeSet::new(),
             evidence: String::new(),
             notes: Vec::new(),
+            other_box_formats: Vec::new(),
             other_task_hint: None,
         }
     }

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use convoy_common::redaction::redacted_path;
-use convoy_common::spec::{DataLayout, ImagesSpec, LabelsSpec, SplitFolders, is_remote};
+use convoy_common::spec::{BoxFormat, DataLayout, ImagesSpec, LabelsSpec, SplitFolders, is_remote};
 use convoy_common::task::Task;
 use convoy_data::images::error::{Reason, format_names, invalid};
 use convoy_data::images::folders::has_extension;
@@ -58,6 +58,8 @@ pub struct RecognisedDataset {
     pub notes: Vec<String>,
     /// Further guesses, about `data.pixels` and `data.masks`.
     pub conversion_notes: Vec<String>,
+    /// The formats that the boxes fit as well as that of `images`.
+    pub other_box_formats: Vec<BoxFormat>,
     /// Whether `images.train` was found inside the user's path and is named like a training split.
     pub is_training_split: bool,
     /// The classes counted in the mask files, if the task did not give their number.
@@ -188,6 +190,7 @@ fn single_split(
         evidence: evidence.to_owned(),
         notes: Vec::new(),
         conversion_notes: Vec::new(),
+        other_box_formats: Vec::new(),
         is_training_split: false,
         mask_count: None,
     }
@@ -253,6 +256,7 @@ fn build_result(
             .map(|hint| format!("to train on other columns, add {hint}")),
     );
     notes.extend(label_notes(&images.labels));
+    let other_box_formats = settle_box_format(survey, &train, &mut images, &mut notes);
     let classes = class_names::find(survey, &train, &mut notes);
     images.labels.class_names = classes.as_ref().map(|(path, _)| path.clone());
     let join_root = |files: &[PathBuf]| files.iter().map(|file| survey.root.join(file)).collect();
@@ -283,9 +287,31 @@ fn build_result(
         evidence: train.evidence,
         notes,
         conversion_notes,
+        other_box_formats,
         is_training_split,
         mask_count: mask_class_count,
     }
+}
+
+/// Applies the user's choice of a box format. Without one, returns the others that fit too.
+fn settle_box_format(
+    survey: &Survey<'_>,
+    train: &DatasetPart,
+    images: &mut ImagesSpec,
+    notes: &mut Vec<String>,
+) -> Vec<BoxFormat> {
+    if let Some(chosen) = survey.choices.box_format {
+        images.labels.box_format = Some(chosen);
+        return Vec::new();
+    }
+    for other in &train.other_box_formats {
+        notes.push(format!(
+            "the box format is ambiguous: the boxes fit just as well with \
+             data.labels.box_format = {}",
+            serde_json::json!(other)
+        ));
+    }
+    train.other_box_formats.clone()
 }
 
 /// The notes for the user about guesses that affect which labels count as classes.

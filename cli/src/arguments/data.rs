@@ -42,7 +42,7 @@ impl LayoutArguments {
             layout: self.layout,
             labels: self.labels.clone(),
             columns: self.column.clone(),
-            is_exact: false,
+            ..LayoutChoices::default()
         }
     }
 }

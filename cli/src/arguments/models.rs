@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use convoy_cli::settings::{Setting, SparesFlag};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::scheduling::WorkerRange;
-use convoy_common::spec::TaskName;
+use convoy_common::spec::{BoxFormat, TaskName};
 
 use crate::checkpoints::ModelArgument;
 
@@ -28,6 +28,9 @@ pub(crate) struct NewArguments {
     /// The value of unlabelled pixels in mask files, if it is not 255.
     #[arg(long, value_name = "VALUE", conflicts_with = "network")]
     pub(crate) ignore_index: Option<u16>,
+    /// What the four numbers of a box are, if the data does not show it: xywh, xyxy or cxcywh.
+    #[arg(long, value_name = "FORMAT", value_parser = parse_box_format)]
+    pub(crate) box_format: Option<BoxFormat>,
     /// Train all layers of the pretrained network. Slower, but helps especially with images unlike
     /// ImageNet's.
     #[arg(long)]
@@ -216,4 +219,8 @@ fn parse_worker_range(text: &str) -> anyhow::Result<WorkerRange> {
         "a job can have at most {MAX_DATA_SHARDS} workers"
     );
     Ok(workers)
+}
+
+fn parse_box_format(name: &str) -> serde_json::Result<BoxFormat> {
+    serde_json::from_value(name.into())
 }

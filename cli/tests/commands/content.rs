@@ -291,6 +291,29 @@ fn test_split_too_large_for_workers_is_rejected() {
     );
 }
 
+#[test]
+fn new_asks_for_the_format_of_boxes_that_fit_several() {
+    let dir = clean_dataset(Target::Boxes);
+    for (split, numbers) in SPLITS {
+        let folder = dir.path().join(split);
+        fs::remove_file(folder.join("annotations.json")).unwrap();
+        let mut table = "file_name,label,bbox\n".to_owned();
+        for number in numbers {
+            table += &format!("images/{number}.png,{},4 4 6 6\n", class_name(number));
+        }
+        fs::write(folder.join("metadata.csv"), table).unwrap();
+    }
+    let new = ["new", ".", "--network=net.graph", "--out=new.toml"];
+    let output = dir.convoy(&new);
+    assert_eq!(output.code, Some(1), "{}", output.stderr);
+    assert!(output.stderr.contains("--box-format"), "{}", output.stderr);
+
+    let output = dir.convoy(&[&new[..], &["--box-format=cxcywh"]].concat());
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    let spec = fs::read_to_string(dir.path().join("new.toml")).unwrap();
+    assert!(spec.contains("box_format = \"cxcywh\""), "{spec}");
+}
+
 fn render_sheet(dir: &TestDir, flags: &[&str]) -> RgbImage {
     let output = dir.convoy(&[&["data", "show", "--out=sheet.png"], flags].concat());
     assert_eq!((output.code, output.stderr.as_str()), (Some(0), ""));

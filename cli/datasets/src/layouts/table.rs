@@ -27,7 +27,7 @@ use serde_json::Value;
 use self::fields::candidate_specs;
 use self::fields::reasons::{empty_column_reason, multi_label_hint};
 use self::fields::types::unused_label_columns;
-use self::notation::{guess_notes, guess_object_list_format};
+use self::notation::{guess_notes, guess_object_list_format, other_box_formats};
 use self::profile::TableProfile;
 use super::{label_studio, read_head};
 use crate::names::quote_path;
@@ -149,6 +149,7 @@ fn complete_part(
         return None;
     }
     part = locate_files(survey, table, part, &rows, &columns)?;
+    part.other_box_formats = other_box_formats(table, &columns, &part.labels_spec);
     if let Some(column) = columns
         .last()
         .filter(|candidate| table.label_kind(candidate) == Some(LabelKind::Boxes))

@@ -15,6 +15,7 @@ pub(super) fn is_script(arguments: &NewArguments) -> Result<bool, UsageError> {
     let has_script_flags = arguments.data.is_some() || arguments.python.is_some();
     let has_data_flags = arguments.task.is_some()
         || arguments.ignore_index.is_some()
+        || arguments.box_format.is_some()
         || arguments.skip_broken
         || arguments.stream
         || arguments.no_stream

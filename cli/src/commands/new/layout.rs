@@ -8,7 +8,7 @@ use convoy_cli::spec_file;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::spec::{MasksSpec, OnBroken, TaskName};
 use convoy_data::Files;
-use convoy_datasets::{RecognisedDataset, TaskStats};
+use convoy_datasets::{LayoutChoices, RecognisedDataset, TaskStats};
 
 use super::network::NetworkTemplate;
 use crate::arguments::NewArguments;
@@ -20,7 +20,7 @@ pub(super) fn detect_layout(
     exported: Option<NetworkTemplate>,
     arguments: &NewArguments,
 ) -> anyhow::Result<(RecognisedDataset, NetworkTemplate)> {
-    let choices = arguments.reading.choices();
+    let choices = layout_choices(arguments);
     let (mut dataset, network) = match exported {
         Some(network) => (
             spec_file::recognise(source, data, network.task.as_ref(), &choices)?,
@@ -28,11 +28,34 @@ pub(super) fn detect_layout(
         ),
         None => detect_built_in_task(source, data, arguments)?,
     };
+    check_box_format(&dataset)?;
     if arguments.skip_broken {
         dataset.images.on_broken = OnBroken::Skip;
         dataset.images.labels.skip_missing = true;
     }
     Ok((dataset, network))
+}
+
+fn layout_choices(arguments: &NewArguments) -> LayoutChoices {
+    LayoutChoices {
+        box_format: arguments.box_format,
+        ..arguments.reading.choices()
+    }
+}
+
+/// Boxes in the wrong format would train without any error.
+fn check_box_format(dataset: &RecognisedDataset) -> anyhow::Result<()> {
+    let Some(other) = dataset.other_box_formats.first() else {
+        return Ok(());
+    };
+    let headline = format!(
+        "the format of the boxes is ambiguous: they fit both {} and {}",
+        serde_json::json!(dataset.images.labels.box_format),
+        serde_json::json!(other)
+    );
+    let hint = "add --box-format with xywh (left, top, width, height), xyxy (left, top, right, \
+                bottom) or cxcywh (centre, width, height)";
+    bail!(Diagnostic::error(Code::INVALID_DATA, headline).hint(hint))
 }
 
 /// Detects the layout and task, and picks its built-in network. Classification has no `stats`.
@@ -47,7 +70,7 @@ fn detect_built_in_task(
         gpus,
         ..
     } = *arguments;
-    let choices = arguments.reading.choices();
+    let choices = layout_choices(arguments);
     let result = spec_file::with_files(source, |files| {
         convoy_datasets::recognise_task(files, data, task, ignore_index, &choices)
     });

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use convoy_common::spec::{DecimalMark, LabelsSpec, RunOrder};
+use convoy_common::spec::{BoxFormat, DecimalMark, LabelsSpec, RunOrder};
 use convoy_common::task::{Field, FieldKind};
 use convoy_data::images::decode;
 use convoy_data::images::samples::cells::strip_zero_fraction;
@@ -185,10 +185,31 @@ pub(super) fn guess_object_list_format(
             part.labels_spec.box_format,
             part.labels_spec.normalized_boxes,
         ) = (Some(guess.format), guess.is_normalized);
-        for other in guess.alternatives {
-            part.notes.push(format!("the box format is ambiguous: the boxes fit their images just as well with data.labels.box_format = {}", serde_json::json!(other)));
-        }
+        part.other_box_formats = guess.alternatives;
     }
+}
+
+/// The formats besides the guessed one that the boxes in `columns` may have. Only the names of four
+/// separate columns, such as `xmin`, settle the format.
+pub(super) fn other_box_formats(
+    table: &TableProfile,
+    columns: &[String],
+    labels_spec: &LabelsSpec,
+) -> Vec<BoxFormat> {
+    let Some(guessed) = labels_spec.box_format else {
+        return Vec::new();
+    };
+    let has_class_column = matches!(columns.len(), 2 | 5);
+    let edges = &columns[usize::from(has_class_column)..];
+    let are_usual_columns = table.box_columns().is_some_and(|(usual, _)| usual == edges);
+    let is_named = table.has_header && edges.len() == 4 && are_usual_columns;
+    let boxes = table.boxes(edges).unwrap_or_default();
+    if is_named || boxes.is_empty() {
+        return Vec::new();
+    }
+    let mut formats = box_format::possible_formats(&boxes);
+    formats.retain(|format| *format != guessed);
+    formats
 }
 
 /// Guesses how one column lists an image's classes: as flags (`0 1 1`), as words (`cat dog`), or
@@ -233,23 +254,11 @@ fn guess_class_list_format(
 
 /// Returns a note for the user about each guessed option that the header does not confirm.
 pub(super) fn guess_notes(labels_spec: &LabelsSpec) -> Vec<String> {
-    // Only the names of four separate columns, such as `xmin`, reveal the box format.
-    let is_guess = labels_spec.no_header
-        || labels_spec
-            .columns
-            .values()
-            .any(|columns| columns.len() <= 2);
-    let boxes = labels_spec.box_format.filter(|_| is_guess).map(|format| {
-        format!(
-            "boxes are read as {}, a guessed format (data.labels.box_format)",
-            serde_json::to_value(format).unwrap_or_default()
-        )
-    });
     let runs = labels_spec
         .run_lengths
         .map(|_| "run-length masks are assumed to be in column-major order".to_owned());
     let add_hint = |guess| format!("{guess}; check that with `convoy data show`");
-    let mut notes = Vec::from_iter(boxes.into_iter().chain(runs).map(add_hint));
+    let mut notes = Vec::from_iter(runs.map(add_hint));
     if labels_spec.blank_is_absent {
         let note = "an empty cell in a class's column is assumed to mean that the image does not have that class (data.labels.blank_is_absent)";
         notes.push(note.to_owned());

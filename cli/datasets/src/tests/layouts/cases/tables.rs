@@ -239,7 +239,7 @@ const TABLES: &[Case] = &[
     (
         "corners without a header",
         Boxes,
-        WithSplits("boxes are read as \"xyxy\""),
+        WithSplits("the box format is ambiguous"),
         |test_dataset| {
             test_dataset.write_images("{s}/{i}.png");
             test_dataset.write_table_with("{s}/_annotations.csv", "", |example| {
