@@ -62,7 +62,10 @@ pub(super) fn job(
             lines.extend(warning.iter().map(Diagnostic::render));
         }
     }
-    if let Some(job) = &prepared.unfinished {
+    // A fork has the name of its parent, which it continues already.
+    if spec.fork.is_none()
+        && let Some(job) = &prepared.unfinished
+    {
         lines.push(format!(
             "job {job} did not finish: unless it is still running, you can continue it with --resume={job}"
         ));

@@ -20,8 +20,8 @@ use convoy_output::print_line;
 use super::chosen_keys::{BATCH, BEST_BY, DATA_SHARDS, MAIN, is_given, resize_to_shards};
 use super::script_template::{Template, ranking_lines};
 use super::{
-    DEFAULT_WORKERS, exists_error, job_name_and_spec_path, next_steps, path_in_spec, project,
-    quote_path, raw_data, required_keys, write_new,
+    exists_error, job_name_and_spec_path, next_steps, path_in_spec, project, quote_path, raw_data,
+    required_keys, write_new,
 };
 use crate::arguments::NewArguments;
 use crate::commands::spec::describe_length;
@@ -34,7 +34,7 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let script = &arguments.folder;
     let (name, out) = job_name_and_spec_path(arguments.out.as_deref(), &script.with_extension(""));
     check_paths(script, &out)?;
-    let (mut workers, data_shards) = workers_and_shards(arguments);
+    let (workers, data_shards) = workers_and_shards(arguments);
     let mut template = Template::new(name, arguments, &out, data_shards)?;
     let estimate = add_data(&mut template, arguments, &out)?;
     let draft = first_draft(&mut template, arguments, &out)?;
@@ -45,10 +45,6 @@ pub(super) fn new(arguments: &NewArguments) -> anyhow::Result<ExitCode> {
     let (draft, mut report) = checked.map_err(|error| with_hints(error, &template, &draft))?;
     required_keys::check(&template, &report, arguments)?;
     script_check::print_report(&draft, &report);
-    // A Trainer with several devices or accumulated batches has data shards for more workers.
-    if arguments.workers.is_none() {
-        workers.count = DEFAULT_WORKERS.min(template.data_shards());
-    }
     let splits = describe_data(&draft, estimate, &mut report)?;
     let text = final_text(template, &draft, &mut report, arguments)?;
     let spec = JobSpec::parse(&text, &out.display().to_string())?;

@@ -91,6 +91,11 @@ fn steps_are_counted_once_the_batch_is_known() {
 }
 
 #[test]
+fn accumulated_batches_get_no_advice_for_more_workers() {
+    trainer_script().expect("new train.py", 0, "run train.toml --workers 1");
+}
+
+#[test]
 fn data_shards_that_the_user_gives_have_the_size_of_the_trainers_batch() {
     let project = trainer_script();
     project.expect("new train.py --set training.data_shards=6", 0, "next:");
