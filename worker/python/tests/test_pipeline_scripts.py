@@ -345,7 +345,7 @@ def test_hugging_face_script_that_streams_passes_the_check(project, form):
     # Reading the history would need the "step" form.
     script = Path("train.py")
     script.write_text(script.read_text().replace(" / len(state.log_history)", ""))
-    arguments = {"max_steps": 30, "gradient_accumulation_steps": 1}
+    arguments = {"max_steps": 30, "gradient_accumulation_steps": 1, "per_device_eval_batch_size": 4}
     project.set(
         python={"main": True, "form": form, "arguments": [json.dumps(arguments)]},
         training={"global_batch": 4, "data_shards": 2, "steps": 30, "evaluate_every_steps": 12},

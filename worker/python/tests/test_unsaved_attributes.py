@@ -233,12 +233,13 @@ def factor(state, batch, progress):
     replica = interface.import_script(json.dumps(project.linear(code).spec), True, False, None, 1)
     replica.build(STEPS_PER_EPOCH, 4 * STEPS_PER_EPOCH, 0, None)
     checks = interface.create_checks(replica)
+    indexes = list(range(16))
     rebuilding_steps = []
     for step in range(2 * STEPS_PER_EPOCH):
-        checks.probe(replica.request_batch(True, 0, [0, 1]), step, 0)
+        checks.probe(replica.request_batch(True, 0, indexes), step, 0)
         setup_calls = replica.ranks.setup_calls
         if checks.has_new_drift():
-            checks.check_drift(replica.request_batch(True, 0, [0, 1]), step, None)
+            checks.check_drift(replica.request_batch(True, 0, indexes), step, None)
         if replica.ranks.setup_calls > setup_calls:
             rebuilding_steps.append(step)
     assert rebuilding_steps == [0, 1, STEPS_PER_EPOCH]

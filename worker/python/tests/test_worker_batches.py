@@ -9,6 +9,7 @@ LENGTH_KEYS = ("training.epochs", "training.steps", "training.evaluate_every_ste
 LOADER = """
 Module.has_batch_norm = False
 Module.train_dataloader = lambda self: DataLoader(samples(48, 0), 4, shuffle=True)
+Module.val_dataloader = lambda self: DataLoader(samples(7, 1), 4)
 OPTIONS["logger"] = False"""
 
 
