@@ -1,7 +1,8 @@
 """Pauses all jobs of a cluster before an upgrade, and resumes them after it.
 
 It calls the `convoy` on the PATH, which must be of the same release as the cluster: the old one for
-`pause`, and the new one for `resume`. Further flags, such as --cluster, are passed on to it.
+`pause`, and the new one for `resume`. Further flags, such as --cluster, are passed on to it. Paths
+in them and in its variables must be absolute.
 """
 
 import argparse
@@ -9,18 +10,18 @@ import json
 import subprocess
 import sys
 import time
-from pathlib import Path
 from typing import NamedTuple
 
 POLL_S = 1
+# Marks the jobs to resume. A job that its owner has paused keeps the owner's reason.
+PAUSE_REASON = "the cluster is being upgraded"
 
 
 class Job(NamedTuple):
     id: str
     state: str
     reason: str
-    # 0 for a job that is not queued.
-    queue_position: int
+    has_workers: bool
 
 
 class Cluster:
@@ -29,82 +30,55 @@ class Cluster:
 
     def call(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = ["convoy", *arguments, *self.flags]
-        return subprocess.run(command, capture_output=True, text=True, check=False)
+        # In the current folder, `convoy` would also find local runs.
+        return subprocess.run(command, cwd="/", capture_output=True, text=True, check=False)
 
     def open_jobs(self) -> list[Job]:
-        """The jobs that have not ended: those that hold slots, and then the queue in its order."""
+        """The jobs that have not ended, in the order of their submission."""
         listing = self.call("ps", "-o", "json")
         if listing.returncode != 0:
             sys.exit(f"{listing.stderr}cannot list the jobs; fix that, and repeat this command")
-        jobs = []
-        for job in json.loads(listing.stdout)["jobs"]:
-            position = (job.get("scheduling") or {}).get("position") or 0
-            jobs.append(Job(job["job"], job["state"], job["reason"], position))
-        return sorted(jobs, key=lambda job: job.queue_position)
+        jobs = json.loads(listing.stdout)["jobs"]
+        return [Job(job["job"], job["state"], job["reason"], job["workers_live"] > 0) for job in jobs]
 
 
-def read_ids(record: Path) -> list[str]:
-    return record.read_text().split() if record.exists() else []
-
-
-def request_pause(cluster: Cluster, job: Job) -> str:
-    """Returns why the job is not paused yet."""
-    request = cluster.call("pause", job.id, "--reason", "the cluster is being upgraded")
-    return job.reason if request.returncode == 0 else request.stderr.strip()
-
-
-def pause(cluster: Cluster, record: Path) -> None:
+def pause(cluster: Cluster) -> None:
     """Returns once every job is paused or has ended, including those submitted meanwhile."""
     shown_causes: dict[str, str] = {}
     while jobs := [job for job in cluster.open_jobs() if job.state != "paused"]:
-        # Recorded first, so that an interruption can't leave a job paused for good.
-        recorded = set(read_ids(record))
-        with record.open("a") as file:
-            file.writelines(f"{job.id}\n" for job in jobs if job.id not in recorded)
         # The queue comes first, or it would take the slots that the others leave.
-        for job in reversed(jobs):
-            cause = request_pause(cluster, job)
+        for job in sorted(jobs, key=lambda job: job.has_workers):
+            request = cluster.call("pause", job.id, "--reason", PAUSE_REASON)
+            cause = job.reason if request.returncode == 0 else request.stderr.strip()
             if shown_causes.get(job.id) != cause:
                 print(f"waiting for {job.id}: {cause}", flush=True)
                 shown_causes[job.id] = cause
         time.sleep(POLL_S)
-    record.touch()
-    print(f"no job is running; upgrade all hosts, then resume the jobs in {record}")
+    print("no job is running; upgrade all hosts, and then run this script with `resume`")
 
 
-def resume(cluster: Cluster, record: Path) -> None:
-    """Resumes the recorded jobs in their earlier order. Those that have ended stay so."""
-    if not record.exists():
-        sys.exit(f"{record} does not exist; pass the file that `pause` wrote with --record")
-    paused = {job.id for job in cluster.open_jobs() if job.state == "paused"}
+def resume(cluster: Cluster) -> None:
     failed = []
-    for job_id in read_ids(record):
-        if job_id not in paused:
+    for job in cluster.open_jobs():
+        if PAUSE_REASON not in job.reason:
             continue
-        request = cluster.call("resume", job_id)
+        request = cluster.call("resume", job.id)
         print(request.stdout + request.stderr, end="", flush=True)
         if request.returncode != 0:
-            failed.append(job_id)
+            failed.append(job.id)
     if failed:
-        sys.exit(f"still paused: {', '.join(failed)}; fix the errors above, and repeat this command")
-    record.unlink()
+        sys.exit(f"still paused: {', '.join(failed)}; fix the errors, and repeat this command")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
     parser.add_argument("action", choices=["pause", "resume"])
-    parser.add_argument(
-        "--record",
-        type=Path,
-        default=Path("paused-for-upgrade.txt"),
-        help="the file that lists the jobs to resume (default: %(default)s)",
-    )
     arguments, flags = parser.parse_known_args()
     action = pause if arguments.action == "pause" else resume
     try:
-        action(Cluster(flags), arguments.record)
+        action(Cluster(flags))
     except OSError as error:
-        sys.exit(f"cannot {arguments.action} the jobs: {error}")
+        sys.exit(f"cannot run `convoy`: {error}")
     except KeyboardInterrupt:
         sys.exit("interrupted; repeat this command to go on, or undo a `pause` with `resume`")
 

@@ -75,7 +75,11 @@ mod tests {
     fn run_preinst(action: &str, active: &str) -> std::process::Output {
         let folder = tempfile::tempdir().unwrap();
         let systemctl = folder.path().join("systemctl");
-        fs::write(&systemctl, format!("#!/bin/sh\n[ \"$3\" = {active} ]")).unwrap();
+        fs::write(
+            &systemctl,
+            format!("#!/bin/sh\n[ \"$2\" = {active} ] && echo active"),
+        )
+        .unwrap();
         fs::set_permissions(&systemctl, Permissions::from_mode(0o755)).unwrap();
         let script = Workspace::locate()
             .unwrap()
