@@ -39,7 +39,9 @@ class Cluster:
         if listing.returncode != 0:
             sys.exit(f"{listing.stderr}cannot list the jobs; fix that, and repeat this command")
         jobs = json.loads(listing.stdout)["jobs"]
-        return [Job(job["job"], job["state"], job["reason"], job["workers_live"] > 0) for job in jobs]
+        return [
+            Job(job["job"], job["state"], job["reason"], job["workers_live"] > 0) for job in jobs
+        ]
 
 
 def pause(cluster: Cluster) -> None:
