@@ -7,9 +7,11 @@ import os
 import shutil
 import warnings
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import torch
+from convoy_worker.script.takeover import reusing_unlogged_version
 from convoy_worker.tensors.files import read_tensors
 from support.finished_jobs import RETURNED_WEIGHTS, Job, assert_same_results, files_in
 from support.projects import assert_contains, read_script
@@ -171,6 +173,16 @@ def test_long_stopper_knows_its_best_score_in_the_loss_form(project):
     check = "assert callbacks[1].best_score == checkpoint.best_model_score"
     project.set(training={"patience": 9})
     Job(project, script(stopper, after_fit=check)).train().finish()
+
+
+def test_log_folder_with_only_the_checkpoint_of_an_earlier_run_is_not_reused(tmp_path):
+    checkpoints = tmp_path / "version_0/checkpoints"
+    checkpoints.mkdir(parents=True)
+    choose_version = reusing_unlogged_version(lambda _logger: 1)
+    logger = SimpleNamespace(root_dir=tmp_path)
+    assert choose_version(logger) == 0
+    (checkpoints / "epoch=1.ckpt").touch()
+    assert choose_version(logger) == 1
 
 
 def test_long_workers_and_the_rest_share_a_log_folder_that_the_script_creates(project):

@@ -46,7 +46,7 @@ STARTING_CALLS = {
 # without scaling anything.
 PRINTING_LINE = re.compile(r"""\s*(print\(|[\w.]+\.(debug|info|print|warning)\(|\+? ?f["'])""")
 SELECTING_LINE = re.compile(r"[^*/]*(world_size(\(\))? *[<>=!]=? *\d|rank|num_replicas)[^*/]*")
-LOGGER_FILES = ("*.yaml", "events.out.*", "metrics.csv")
+LOGGER_FILES = ("*.yaml", "events.out.*", "metrics.csv", "checkpoints/*.ckpt")
 SEARCH_CURES = {
     "hyperparameter_search": "call train() instead, and try the values with `convoy sweep`",
     "scale_batch_size": "run it once without Convoy, and replace the call by its result",
@@ -323,7 +323,7 @@ def without_trackers(call_event: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def reusing_unlogged_version(next_version: Callable[[Any], int]) -> Callable[[Any], int]:
-    """A folder without any of the logger's files comes from a worker, in which loggers are off."""
+    """A folder without logs or checkpoints comes from a worker, in which a Trainer writes none."""
 
     def choose_version(logger: Any) -> int:
         version = next_version(logger)
