@@ -12,7 +12,6 @@ mod confirmations;
 mod convert;
 mod coordinators;
 mod events;
-mod first_version;
 mod forwarding;
 mod http;
 mod jobs;
@@ -31,8 +30,8 @@ mod tunnels;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -121,7 +120,6 @@ pub(crate) async fn serve(params: ServeParams, shutdown: oneshot::Receiver<()>) 
         confirmations: Confirmations::default(),
         installed_step: Arc::default(),
         session_counter: Arc::default(),
-        has_version: Arc::default(),
         directory: params.directory,
         replica: params.replica,
         chaos: params.chaos,
@@ -195,9 +193,6 @@ struct Api {
     /// is held while the keys are being stored.
     installed_step: Arc<Mutex<Option<Rotation>>>,
     session_counter: Arc<AtomicU64>,
-    /// Set once job submissions no longer need to wait for a new cluster to commit its first
-    /// version.
-    has_version: Arc<OnceLock<()>>,
     directory: Directory,
     replica: ReplicaHandle,
     chaos: Chaos,

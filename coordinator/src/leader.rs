@@ -9,8 +9,9 @@
 //! other dependencies as arguments. Work that spans components is done here, in [`decide`], and in
 //! the dispatchers [`peers`], [`clients`] and [`log_events`].
 //!
-//! **Invariant:** a leader acts only after it has applied an entry of its own term
-//! ([`leadership`]). Its volatile (unreplicated) state is dropped when the term ends.
+//! **Invariant:** a leader acts only after it has applied an entry of its own term, and the
+//! state has this build's cluster version ([`leadership`]). Its volatile (unreplicated) state is
+//! dropped when the term ends.
 
 mod checkpoint_search;
 mod clients;
@@ -48,7 +49,6 @@ use convoy_common::accounts::Accounts;
 use convoy_common::ids::{JobId, ReplicaId};
 use convoy_state_machine::replica::Replica;
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, JoinSet, yield_now};
@@ -292,14 +292,11 @@ impl<L: Log> Leader<L> {
                 self.coordinators
                     .on_request(request, cluster, directory, proposals);
             }
-            Event::Introduction { id, replica, reply } => {
+            Event::Introduction { id, replica } => {
                 self.proposals
                     .log
                     .introduce(id, &replica.raft_address, &self.cluster);
-                reply.send(
-                    self.coordinators
-                        .on_introduction(id, replica, &self.cluster),
-                );
+                self.coordinators.on_introduction(id, replica);
             }
             Event::AgentAttach(attach) => self.on_agent_attach(attach),
             Event::AgentReport {
@@ -345,6 +342,9 @@ impl<L: Log> Leader<L> {
     fn reconcile(&mut self) {
         loop {
             self.drain_log_events();
+            if self.take_over_if_upgraded() {
+                continue;
+            }
             if !self.leadership.is_leader() {
                 break;
             }
@@ -363,10 +363,6 @@ impl<L: Log> Leader<L> {
         }
         self.publish_changed();
         self.publish_newest_event();
-    }
-
-    fn verifies_copies(&self) -> bool {
-        !self.is_single_run && self.cluster.version() >= ClusterVersion::COPY_VERIFICATION
     }
 
     /// This coordinator's copy of the replicated state.

@@ -1,8 +1,8 @@
 //! The wire protocol: types and services generated from the files in `proto/`; no logic.
 
-/// Must be equal on both ends of a session. A mismatch is rejected with an error that shows both
-/// versions.
-pub const PROTOCOL_VERSION: u32 = 2;
+/// Must be equal on both ends of every call. Raise it when a change to the messages or their
+/// meaning would make two builds misunderstand each other.
+pub const PROTOCOL_VERSION: u32 = 3;
 
 /// The path of every gRPC method.
 pub const METHODS: &[&str] = include!(concat!(env!("OUT_DIR"), "/methods.rs"));
@@ -20,9 +20,6 @@ pub mod v1 {
 
 /// The Raft protocol between coordinator replicas.
 pub mod raft {
-    /// Must be equal on all replicas. A mismatch is rejected with an error that shows both
-    /// versions.
-    pub const PROTOCOL_VERSION: u32 = 1;
 
     /// Version 1 of the Raft protocol.
     pub mod v1 {

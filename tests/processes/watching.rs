@@ -39,12 +39,6 @@ fn parse_events(text: &str) -> Vec<Value> {
 fn event_stream_survives_leader_kills_without_gaps_or_duplicates() {
     let mut cluster = Cluster::start();
     let (watcher_folder, folder) = (TestFolder::new(), TestFolder::new());
-    // Events are recorded only after the cluster has upgraded from its initial version.
-    cluster.eventually("the newest cluster version", || {
-        let status = cluster.status(cluster.leader())?;
-        let is_current = |member: &v1::CoordinatorMember| member.supports == status.version;
-        status.members.iter().all(is_current).then_some(())
-    });
     cluster.submit("first");
     let follow = ["events", "-f", "-o", "json", "--since-event", "0"];
     let mut watcher = start(&cluster, watcher_folder.path(), &follow);

@@ -27,12 +27,11 @@ const REGRESSION_SEEDS: [u64; 6] = [
     7_029_837_583_290_179_481,
 ];
 
-const COORDINATOR_COVERAGE: [&str; 27] = [
+const COORDINATOR_COVERAGE: [&str; 25] = [
     "changes of members answered",
     "clocks that jumped",
     "commands acknowledged",
     "coordinators paused",
-    "coordinators upgraded",
     "crashes at the start",
     "crashes in the middle of an operation",
     "crashes of machines",
@@ -43,7 +42,6 @@ const COORDINATOR_COVERAGE: [&str; 27] = [
     "joint configurations entered",
     "messages of wiped replicas refused",
     "messages refused on full disks",
-    "old builds refused",
     "partitions",
     "proposals refused on full disks",
     "proposals with an unknown fate",
@@ -100,7 +98,6 @@ const JOBS: Suite<Plan> = Suite {
         "agents that ended when nobody worked there",
         "clocks that jumped",
         "coordinators paused",
-        "coordinators upgraded",
         "copies deleted",
         "copies kept",
         "copies that could not be made",

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use anyhow::ensure;
 use convoy_cli::formatting::one_line;
 use convoy_client::{JobsClient, parse_limits};
 use convoy_common::user_limits::UserLimits;
@@ -44,16 +43,7 @@ pub(crate) fn limit(arguments: &LimitArguments) -> anyhow::Result<ExitCode> {
             LimitCommand::Ls { output } => return print_limits(read_limits(&jobs).await?, *output),
         };
         jobs.set_limits(user.as_ref(), limits).await?;
-        let current = read_limits(&jobs).await?;
-        // A released coordinator ignores the fields that it doesn't know.
-        let knows_storage = current.defaults.limits_storage()
-            || current.users.values().any(|own| own.limits_storage());
-        ensure!(
-            knows_storage || !limits.is_some_and(UserLimits::limits_storage),
-            "the coordinators are too old for --max-jobs and --max-stored-mb, and ignored them: \
-             upgrade the coordinators"
-        );
-        print_limits(current, OutputFormat::Table)
+        print_limits(read_limits(&jobs).await?, OutputFormat::Table)
     })
 }
 

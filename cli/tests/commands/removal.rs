@@ -57,16 +57,6 @@ fn prune_removes_old_ended_jobs_and_dry_run_removes_none() {
 }
 
 #[test]
-fn agent_too_old_for_cleanup_is_reported() {
-    let cluster = TestCluster::start();
-    cluster.submit_many(1);
-    cluster.run_ok(&["cancel", "shapes-1"]);
-    let _agent = cluster.connect_agent("old", 1);
-    let expected = "node old may still have files of shapes-1: its agent is too old";
-    assert_fails(&cluster.convoy(&["rm", "shapes-1"]), 1, expected);
-}
-
-#[test]
 fn unfinished_run_is_removed_only_with_the_flag_and_when_not_running() {
     let dir = TestDir::new();
     let folder = dir.path().join(".convoy/shapes-1");

@@ -1,6 +1,6 @@
 //! gRPC authentication middleware: bearer tokens, and mutual proof of the shared cluster key.
 //! [`AuthenticatedChannel`] wraps a client's channel, and [`AccessLayer`] wraps a server's
-//! services.
+//! services. Both also check that the other end speaks the same protocol.
 //!
 //! A client with the key sends `convoy-auth: v1:<unix seconds>:<nonce>:<proof>` with every call;
 //! the proof is a MAC of the method, time and nonce. The server responds with
@@ -12,6 +12,7 @@
 
 mod client;
 mod interruptible;
+mod protocol;
 mod server;
 mod token;
 
@@ -20,12 +21,15 @@ mod tests;
 
 pub use client::AuthenticatedChannel;
 pub use interruptible::{InterruptMode, interruptible};
+pub use protocol::is_protocol_mismatch;
 pub use server::{AccessLayer, AccessService};
 pub(crate) use token::clock_skew_status;
 pub use token::is_clock_skew;
 
 use std::time::Duration;
 
+use http::HeaderMap;
+use http::header::CONTENT_TYPE;
 use tonic::Status;
 
 /// Carries the client's proof.
@@ -37,8 +41,7 @@ pub const FORWARD_HEADER: &str = "convoy-forward";
 /// Carries the encoded `v1::Diagnostic` of a request that the leader rejected.
 pub const DIAGNOSTIC_HEADER: &str = "convoy-diagnostic-bin";
 
-/// Carries the advice for a caller who was denied access. This crate does not know the protobuf
-/// messages, so it can't send a whole diagnostic.
+/// Carries the advice for a caller who was refused.
 pub const ADVICE_HEADER: &str = "convoy-advice";
 
 /// Sent to users after the cluster's certificate authority has been replaced. Holds the fingerprint
@@ -63,4 +66,9 @@ pub(crate) fn with_advice(mut status: Status, advice: &str) -> Status {
         status.metadata_mut().insert(ADVICE_HEADER, value);
     }
     status
+}
+
+fn has_grpc_content_type(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(CONTENT_TYPE);
+    content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }

@@ -11,7 +11,7 @@ use convoy_proto::v1::probes_client::ProbesClient;
 use convoy_wire::sources::with_sources;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 /// The keep-alive ping interval, and the ping timeout, on both ends.
 pub const PING_PERIOD: Duration = Duration::from_secs(5);
@@ -28,10 +28,7 @@ pub async fn connect(
     credentials: &Credentials,
 ) -> Result<AuthenticatedChannel<Channel>, String> {
     let parsed: SocketAddr = address.parse().map_err(|_| {
-        format!(
-            "{address:?} is not a valid agent address; the agent's copy_port may be in use, or \
-             the agent may be too old"
-        )
+        format!("{address:?} is not a valid agent address; the agent's copy_port may be in use")
     })?;
     let endpoint =
         Endpoint::from_shared(format!("http://{parsed}")).map_err(|error| error.to_string())?;
@@ -78,9 +75,6 @@ async fn await_response<T>(
 ) -> Result<T, String> {
     match timeout(RESPONSE_TIMEOUT, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Err(
-            "the node's agent is too old to measure links; upgrade Convoy on that node".to_owned(),
-        ),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err(format!("no answer within {} s", RESPONSE_TIMEOUT.as_secs())),
     }

@@ -13,8 +13,6 @@ use tonic::{Code, Status};
 
 use crate::failures::EndpointFailures;
 
-pub(crate) use diagnostic::{explain_older_build, explain_unimplemented, explain_unknown_key};
-
 const MAY_HAVE_RUN: &str = ". The request may still have taken effect";
 const START_ADVICE: &str = "start one there, or specify the address of a running cluster";
 
@@ -32,7 +30,7 @@ pub enum ClientError {
         operation: &'static str,
         code: Code,
         message: String,
-        /// The parts of `message`, if the coordinator sent them. Released ones don't.
+        /// The parts of `message`, if the coordinator sent them.
         diagnostic: Option<Box<Diagnostic>>,
         /// The request changes state, and an earlier attempt may have reached a leader whose
         /// response was lost.
@@ -169,6 +167,18 @@ impl ClientError {
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Rejected { code, .. } if *code == Code::NotFound)
+    }
+
+    /// Whether the coordinator speaks another protocol.
+    pub(crate) fn is_protocol_mismatch(&self) -> bool {
+        let Self::Rejected {
+            diagnostic: Some(diagnostic),
+            ..
+        } = self
+        else {
+            return false;
+        };
+        diagnostic.code == convoy_common::diagnostic::Code::OLD_VERSION
     }
 
     /// Whether one end does not accept the credentials of the other.

@@ -12,7 +12,7 @@ use convoy_wire::parse_job_id;
 use crate::caller::{Caller, Origin};
 use crate::connection::Connection;
 use crate::endpoints::Endpoints;
-use crate::error::{ClientError, explain_unknown_key};
+use crate::error::ClientError;
 use crate::watch::JobWatch;
 
 /// A call answered by a healthy leader takes milliseconds; this leaves time for a leader change.
@@ -61,7 +61,7 @@ impl JobsClient {
     /// required labels.
     ///
     /// # Errors
-    /// As [`JobsClient::submit`], and if the leader is too old to support the options.
+    /// As [`JobsClient::submit`].
     pub async fn submit_with(
         &self,
         spec_json: String,
@@ -84,14 +84,6 @@ impl JobsClient {
         request: &JobRequest,
         record: &[u8],
     ) -> Result<JobId, ClientError> {
-        // These two calls only probe the leader's version. They fail on older leaders, which would
-        // silently ignore the options.
-        if request.time_limit_s.is_some() {
-            self.limits().await?;
-        } else if !request.is_default() {
-            // A leader that has this call supports all options but the time limit.
-            self.usage().await?;
-        }
         let submit = |connection, origin: Origin| {
             let request = v1::SubmitRequest {
                 client_id: origin.client_id,
@@ -101,10 +93,7 @@ impl JobsClient {
                 request: Some(convoy_wire::scheduling::request(request)),
                 continues: record.to_vec(),
             };
-            async move {
-                let reply = stub(connection).submit(request).await;
-                reply.map_err(explain_unknown_key)
-            }
+            async move { stub(connection).submit(request).await }
         };
         let (address, reply) = self
             .caller

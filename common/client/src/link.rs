@@ -22,6 +22,9 @@ const EVENT_QUEUE_CAPACITY: usize = 64;
 /// How long the coordinator may take to read the last reports.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How often an agent tries again while the coordinators speak another protocol.
+const MISMATCH_RETRY_PERIOD: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub enum LinkEvent<S: Side> {
     /// A session has opened; use `reporter` until the next `Lost`. Earlier reports may not have
@@ -32,7 +35,7 @@ pub enum LinkEvent<S: Side> {
     },
     /// A message from the coordinator.
     Directive(S::Directive),
-    /// The session broke, and the link is reconnecting.
+    /// The session broke or the coordinators speak another protocol, and the link is reconnecting.
     Lost { reason: String },
     /// The coordinator rejected this peer or stayed unreachable. No more events follow.
     Failed { reason: String },
@@ -116,19 +119,8 @@ impl<S: Side> LinkTask<S> {
         let mut last_contact = Instant::now();
         let mut failures = 0;
         loop {
-            let remaining = self.timeout.saturating_sub(last_contact.elapsed());
-            let hello = || self.hello.borrow().clone();
-            let opened = tokio::select! {
-                biased;
-                _ = &mut self.closing => return,
-                opened = Session::<S>::open_with(&self.endpoints, hello, remaining) => opened,
-            };
-            let mut session = match opened {
-                Ok(session) => session,
-                Err(error) => {
-                    let reason = error.to_string();
-                    return self.emit(LinkEvent::Failed { reason }).await;
-                }
+            let Some(mut session) = self.open_session(last_contact).await else {
+                return;
             };
             let opened = LinkEvent::Opened {
                 coordinator: session.address().clone(),
@@ -166,6 +158,39 @@ impl<S: Side> LinkTask<S> {
                 biased;
                 _ = &mut self.closing => return,
                 () = sleep(wait) => {}
+            }
+        }
+    }
+
+    /// Returns `None` if the link is closed or has failed. An agent outlasts coordinators with
+    /// another protocol, so that its commands survive an upgrade.
+    async fn open_session(&mut self, mut last_contact: Instant) -> Option<Session<S>> {
+        let mut is_mismatch_reported = false;
+        loop {
+            let remaining = self.timeout.saturating_sub(last_contact.elapsed());
+            let hello = || self.hello.borrow().clone();
+            let opened = tokio::select! {
+                biased;
+                _ = &mut self.closing => return None,
+                opened = Session::<S>::open_with(&self.endpoints, hello, remaining) => opened,
+            };
+            let error = match opened {
+                Ok(session) => return Some(session),
+                Err(error) => error,
+            };
+            let reason = error.to_string();
+            if !error.is_protocol_mismatch() || S::is_fatal(&error) {
+                self.emit(LinkEvent::Failed { reason }).await;
+                return None;
+            }
+            if !is_mismatch_reported {
+                self.emit(LinkEvent::Lost { reason }).await;
+                is_mismatch_reported = true;
+            }
+            tokio::select! {
+                biased;
+                _ = &mut self.closing => return None,
+                () = sleep(MISMATCH_RETRY_PERIOD) => last_contact = Instant::now(),
             }
         }
     }

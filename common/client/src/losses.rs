@@ -6,7 +6,7 @@ use convoy_proto::v1;
 use prost::Message;
 use tonic::{Response, Status};
 
-use crate::error::{ClientError, explain_older_build};
+use crate::error::ClientError;
 use crate::jobs::{CALL_TIMEOUT, JobsClient, stub};
 
 /// Each worker process writes one file. The limit keeps a faulty agent from sending pages forever.
@@ -17,7 +17,7 @@ impl JobsClient {
     /// node has no folder for the job. Nodes that share a folder list the same files.
     ///
     /// # Errors
-    /// If the leader can't be found, the node is unreachable, or either runs an older version.
+    /// If the leader can't be found, or the node is unreachable.
     pub async fn list_loss_files(
         &self,
         job: &JobId,
@@ -77,10 +77,8 @@ impl JobsClient {
             part: Some(part),
         };
         let read = |connection| async {
-            match stub(connection).read_losses(request.clone()).await {
-                Ok(response) => parse(response.into_inner().bytes).map(Response::new),
-                Err(status) => Err(explain_older_build(status)),
-            }
+            let response = stub(connection).read_losses(request.clone()).await?;
+            parse(response.into_inner().bytes).map(Response::new)
         };
         let operation = "read the recorded losses";
         self.caller.query(operation, CALL_TIMEOUT, read).await

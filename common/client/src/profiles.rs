@@ -4,7 +4,7 @@ use convoy_common::ids::JobId;
 use convoy_proto::v1;
 use convoy_proto::v1::profiles_client::ProfilesClient as Stub;
 
-use crate::error::{ClientError, explain_older_build};
+use crate::error::ClientError;
 use crate::jobs::{CALL_TIMEOUT, JobsClient};
 
 impl JobsClient {
@@ -12,7 +12,7 @@ impl JobsClient {
     /// leader chooses them.
     ///
     /// # Errors
-    /// If the leader can't be found or runs an older version, or the job is not training.
+    /// If the leader can't be found, or the job is not training.
     pub async fn start_profile(
         &self,
         job: &JobId,
@@ -24,10 +24,8 @@ impl JobsClient {
             workers: workers.to_vec(),
             steps,
         };
-        let start = |connection| async {
-            let response = Stub::new(connection).start_profile(request.clone()).await;
-            response.map_err(explain_older_build)
-        };
+        let start =
+            |connection| async { Stub::new(connection).start_profile(request.clone()).await };
         let operation = "profile the job";
         self.caller.query(operation, CALL_TIMEOUT, start).await
     }
@@ -45,10 +43,7 @@ impl JobsClient {
             job_id: job.to_string(),
             timeline_of,
         };
-        let read = |connection| async {
-            let response = Stub::new(connection).read_profile(request.clone()).await;
-            response.map_err(explain_older_build)
-        };
+        let read = |connection| async { Stub::new(connection).read_profile(request.clone()).await };
         let operation = "read the profile";
         self.caller.query(operation, CALL_TIMEOUT, read).await
     }

@@ -5,10 +5,9 @@ use convoy_common::scheduling::{Priority, WorkerRange};
 use convoy_common::user_limits::UserLimits;
 use convoy_proto::v1;
 use convoy_proto::v1::queue_client::QueueClient as Stub;
-use tonic::Status;
 
 use crate::caller::Origin;
-use crate::error::{ClientError, explain_unimplemented};
+use crate::error::ClientError;
 use crate::jobs::{CALL_TIMEOUT, JobsClient};
 
 impl JobsClient {
@@ -32,12 +31,7 @@ impl JobsClient {
                 client_id: origin.client_id,
                 sequence: origin.sequence,
             };
-            async move {
-                Stub::new(connection)
-                    .change_job(request)
-                    .await
-                    .map_err(add_upgrade_hint)
-            }
+            async move { Stub::new(connection).change_job(request).await }
         };
         self.caller
             .command("change the job", CALL_TIMEOUT, change)
@@ -57,12 +51,7 @@ impl JobsClient {
                 client_id: origin.client_id,
                 sequence: origin.sequence,
             };
-            async move {
-                Stub::new(connection)
-                    .set_quota(request)
-                    .await
-                    .map_err(add_upgrade_hint)
-            }
+            async move { Stub::new(connection).set_quota(request).await }
         };
         self.caller
             .command("set the quota", CALL_TIMEOUT, set)
@@ -73,14 +62,10 @@ impl JobsClient {
     /// Returns the slots that each user holds and is waiting for.
     ///
     /// # Errors
-    /// If the leader is too old or can't be found.
+    /// If the leader can't be found.
     pub async fn usage(&self) -> Result<v1::UsageReply, ClientError> {
-        let usage = |connection| async move {
-            Stub::new(connection)
-                .usage(v1::UsageRequest {})
-                .await
-                .map_err(add_upgrade_hint)
-        };
+        let usage =
+            |connection| async move { Stub::new(connection).usage(v1::UsageRequest {}).await };
         self.caller
             .query("show the queue", CALL_TIMEOUT, usage)
             .await
@@ -89,7 +74,7 @@ impl JobsClient {
     /// Changes the limits of a user, or the defaults. Without `limits`, removes them.
     ///
     /// # Errors
-    /// If there is no such user, or the leader is too old or can't be found.
+    /// If there is no such user, or the leader can't be found.
     pub async fn set_limits(
         &self,
         user: Option<&UserName>,
@@ -102,12 +87,7 @@ impl JobsClient {
                 client_id: origin.client_id,
                 sequence: origin.sequence,
             };
-            async move {
-                Stub::new(connection)
-                    .set_limits(request)
-                    .await
-                    .map_err(add_limits_hint)
-            }
+            async move { Stub::new(connection).set_limits(request).await }
         };
         self.caller
             .command("set the limits", CALL_TIMEOUT, set)
@@ -116,14 +96,10 @@ impl JobsClient {
     }
 
     /// # Errors
-    /// If the leader is too old or can't be found.
+    /// If the leader can't be found.
     pub async fn limits(&self) -> Result<v1::LimitsReply, ClientError> {
-        let limits = |connection| async move {
-            Stub::new(connection)
-                .limits(v1::LimitsRequest {})
-                .await
-                .map_err(add_limits_hint)
-        };
+        let limits =
+            |connection| async move { Stub::new(connection).limits(v1::LimitsRequest {}).await };
         self.caller
             .query("read the limits", CALL_TIMEOUT, limits)
             .await
@@ -132,36 +108,16 @@ impl JobsClient {
     /// Returns the slot time that users and jobs have used.
     ///
     /// # Errors
-    /// If the leader is too old or can't be found.
+    /// If the leader can't be found.
     pub async fn usage_history(
         &self,
         since_unix_ms: u64,
     ) -> Result<v1::UsageHistoryReply, ClientError> {
         let request = v1::UsageHistoryRequest { since_unix_ms };
-        let history = |connection| async move {
-            Stub::new(connection)
-                .usage_history(request)
-                .await
-                .map_err(add_limits_hint)
-        };
+        let history =
+            |connection| async move { Stub::new(connection).usage_history(request).await };
         self.caller
             .query("read the usage", CALL_TIMEOUT, history)
             .await
     }
-}
-
-fn add_upgrade_hint(status: Status) -> Status {
-    explain_unsupported(
-        status,
-        "worker ranges, priorities, required labels or quotas",
-    )
-}
-
-fn add_limits_hint(status: Status) -> Status {
-    explain_unsupported(status, "command jobs, limits or usage history")
-}
-
-fn explain_unsupported(status: Status, features: &str) -> Status {
-    let problem = format!("this coordinator's version does not support {features}");
-    explain_unimplemented(status, &problem, "upgrade the coordinators")
 }

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::Stream;
 use tonic::{Code, Response, Status, Streaming};
 
-use convoy_access::grpc::is_clock_skew;
+use convoy_access::grpc::{is_clock_skew, is_protocol_mismatch};
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::limits::MAX_LOG_READS;
 use convoy_wire::redirect::Redirect;
@@ -111,6 +111,13 @@ impl<S: Side> Session<S> {
         // Can't fail, because the queue is empty.
         let _ = reporter.try_send(S::hello(hello));
         let response = S::call(connection, report_stream).await;
+        if let Err(status) = &response
+            && is_protocol_mismatch(status)
+        {
+            // Make a retry start with another coordinator, which may have been upgraded.
+            endpoints.mark_unreachable(&address);
+            return Err(AttemptError::from_status(&address, S::OPERATION, status));
+        }
         check_epoch(endpoints, &response)?;
         // Retry on clock skew or a late hello from a busy host; neither should require a restart.
         let is_transient =

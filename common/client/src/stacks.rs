@@ -5,7 +5,7 @@ use convoy_common::stacks::StackGroup;
 use convoy_proto::v1;
 use convoy_wire::stacks::parse_stack_group;
 
-use crate::error::{ClientError, explain_older_build};
+use crate::error::ClientError;
 use crate::jobs::{CALL_TIMEOUT, JobsClient, stub};
 
 /// The stack traces of a job's live workers and their data loaders, grouped by identical stack.
@@ -20,15 +20,12 @@ impl JobsClient {
     /// Collects the stack traces. This takes a few seconds if a worker doesn't respond.
     ///
     /// # Errors
-    /// If there is no such job, or the leader can't be found or runs an older version.
+    /// If there is no such job, or the leader can't be found.
     pub async fn stacks(&self, job: &JobId) -> Result<JobStacks, ClientError> {
         let request = v1::StacksRequest {
             job_id: job.to_string(),
         };
-        let read = |connection| async {
-            let response = stub(connection).stacks(request.clone()).await;
-            response.map_err(explain_older_build)
-        };
+        let read = |connection| async { stub(connection).stacks(request.clone()).await };
         let operation = "read the stack traces";
         let reply = self.caller.query(operation, CALL_TIMEOUT, read).await?;
         Ok(JobStacks {

@@ -7,6 +7,7 @@ mod events;
 mod fake;
 mod leaders;
 mod links;
+mod protocols;
 mod watches;
 
 use std::time::Duration;

@@ -115,8 +115,7 @@ pub enum StagingStep {
     Pin,
     /// Wait for another node to pin the input.
     AwaitPin,
-    /// Use the spec's files as they are: the cluster version does not support pinning, or the job
-    /// started training before it did.
+    /// Use the spec's files as they are: the job started training before inputs were pinned.
     UseUnpinned,
 }
 
@@ -142,8 +141,6 @@ pub struct InputReport {
     pub staging: BTreeMap<JobId, JobStaging>,
     /// The assigned repair and its error, if it failed.
     pub failed: Option<(RepairSubject, String)>,
-    /// Whether the agent serves and copies [`RepairSubject::JobFiles`]. Older agents don't.
-    pub copies_job_files: bool,
     /// Set once the assigned repair has copied a job's files.
     pub copied: Option<Box<CopiedJobFiles>>,
     /// Set once the assigned repair has begun to copy a job's files.

@@ -188,7 +188,6 @@ mod tests {
             standing: v1::CoordinatorStanding::Voter.into(),
             address: format!("http://10.0.0.{id}:7700"),
             build: "0.1.0".to_owned(),
-            supports: 1,
             progress,
         }
     }

@@ -157,7 +157,6 @@ pub fn report(report: &InputReport) -> v1::InputReport {
         staging: staging.collect(),
         failed: failed.map(|(failed, _)| subject(failed)),
         failure: failed.map_or_else(String::new, |(_, reason)| truncate(reason.clone())),
-        copies_job_files: report.copies_job_files,
         copied: report.copied.as_ref().map(|copied| {
             Box::new(v1::CopiedJobFiles {
                 order_id: copied.order_id,
@@ -225,7 +224,6 @@ pub fn parse_report(report: v1::InputReport) -> Result<InputReport, MalformedMes
         held: held.map(|id| parse_digest(id)).collect::<Result<_, _>>()?,
         staging: jobs.collect::<Result<_, MalformedMessage>>()?,
         failed: failed.map(|subject| (subject, truncate(report.failure))),
-        copies_job_files: report.copies_job_files,
         copied: report.copied.map(|copied| {
             Box::new(CopiedJobFiles {
                 order_id: copied.order_id,

@@ -64,7 +64,6 @@ impl Accounts for Api {
                  drain` instead",
             ));
         }
-        self.await_first_version().await?;
         let origin = callers::origin(&caller, request.client_id, request.sequence);
         self.change_state(Command::ChangeAccounts(change), origin)
             .await?;

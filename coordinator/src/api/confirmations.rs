@@ -7,17 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use convoy_common::accounts::Rotation;
 use convoy_common::ids::{Incarnation, NodeId, WorkerRef};
-use tokio::time::Instant;
 
 use crate::leader::SessionId;
-
-/// A build that supports rotations sends its stamp as soon as its session is open. A peer that has
-/// sent none after this long must be an older build.
-const FIRST_STAMP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The other end of a session.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,18 +20,8 @@ pub(super) enum SessionPeer {
     Worker(WorkerRef),
 }
 
-/// The latest trust stamp that a session reported, and when the session opened.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Confirmation {
-    pub(super) trust_stamp: Option<u64>,
-    opened: Instant,
-}
-
-impl Confirmation {
-    pub(super) fn is_from_older_build(self) -> bool {
-        self.trust_stamp.is_none() && self.opened.elapsed() > FIRST_STAMP_TIMEOUT
-    }
-}
+/// The latest trust stamp that a session reported, if any.
+type Confirmation = Option<u64>;
 
 /// The confirmations of all open sessions. Clones share the entries.
 #[derive(Clone, Default)]
@@ -55,11 +39,7 @@ pub(super) struct ConfirmationHandle(Confirmations, SessionId);
 
 impl Confirmations {
     pub(super) fn register(&self, session: SessionId, peer: SessionPeer) -> ConfirmationHandle {
-        let confirmation = Confirmation {
-            trust_stamp: None,
-            opened: Instant::now(),
-        };
-        self.lock().insert(session, (peer, confirmation));
+        self.lock().insert(session, (peer, None));
         ConfirmationHandle(self.clone(), session)
     }
 
@@ -91,7 +71,7 @@ impl ConfirmationHandle {
         if trust_stamp.is_some()
             && let Some((_, confirmation)) = self.0.lock().get_mut(&self.1)
         {
-            confirmation.trust_stamp = trust_stamp;
+            *confirmation = trust_stamp;
         }
     }
 }

@@ -9,7 +9,6 @@ use convoy_consensus::{
 };
 use convoy_proto::v1;
 use convoy_proto::v1::coordinators_server::Coordinators;
-use convoy_state_machine::version::ClusterVersion;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
@@ -134,13 +133,8 @@ impl Coordinators for Api {
         &self,
         _: Request<v1::TestWebhooksRequest>,
     ) -> Result<Response<v1::TestWebhooksReply>, Status> {
-        let version = self.state(ReadSource::Leader).await?.version();
-        if version < ClusterVersion::WEBHOOKS {
-            return Err(Status::failed_precondition(format!(
-                "webhooks need cluster version {}, but this cluster is at version {version}: upgrade all coordinators",
-                ClusterVersion::WEBHOOKS
-            )));
-        }
+        // Only the leader sends webhooks.
+        self.state(ReadSource::Leader).await?;
         let results = self.webhooks.test().await.into_iter();
         let results = results.map(|(name, error)| v1::WebhookResult { name, error });
         Ok(Response::new(v1::TestWebhooksReply {
@@ -202,7 +196,6 @@ impl Api {
             standing: standing.into(),
             address: address.map_or_else(String::new, |address| address.to_string()),
             build: record.map_or_else(String::new, |replica| replica.build.clone()),
-            supports: record.map_or(0, |replica| replica.supports.0),
             progress: progress.map(peer_progress),
         }
     }

@@ -29,7 +29,6 @@ impl Jobs for Api {
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let (caller, request) = self.split_request(request)?;
         let submission = Box::new(convert::submission(&caller, request)?);
-        self.await_first_version().await?;
         let job = self
             .call_leader(|reply| Event::client(WriteRequest::Submit { submission, reply }))
             .await?;

@@ -49,7 +49,6 @@ impl Removals for Api {
                 list_after: options.list_after,
                 uploads_idle_s: options.uploads_idle_s,
                 output_files: options.output_files,
-                counts_kept_outputs: options.counts_kept_outputs,
                 keeps_unfinished: options.keeps_unfinished,
             },
         };
@@ -120,7 +119,6 @@ pub(super) fn directive(
             list_after: options.list_after,
             uploads_idle_s: options.uploads_idle_s,
             output_files: options.output_files,
-            counts_kept_outputs: options.counts_kept_outputs,
             keeps_unfinished: options.keeps_unfinished,
         }),
         known_inputs: known_inputs.iter().map(|id| id.0.to_vec()).collect(),

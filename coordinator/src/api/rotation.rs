@@ -15,7 +15,6 @@ use convoy_common::ids::{Incarnation, NodeId};
 use convoy_consensus::{ReplicaId, Role};
 use convoy_proto::v1;
 use convoy_proto::v1::accounts_client::AccountsClient;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 use convoy_wire::sources::with_sources;
 use futures::future::join_all;
@@ -64,7 +63,7 @@ impl Api {
             }
             // Either no rotation is under way, or it is in its first step and only an earlier
             // leader had the new key. Both cases start over with a fresh key.
-            None | Some((_, None)) => self.begin_rotation(&cluster).await?,
+            None | Some((_, None)) => self.begin_rotation().await?,
         };
         self.install(keys.clone()).await?;
         let mut reply = v1::RotateAuthorityReply {
@@ -148,18 +147,7 @@ impl Api {
         }
     }
 
-    async fn begin_rotation(&self, cluster: &Cluster) -> Result<(Rotation, Authority), Status> {
-        if cluster.version() < ClusterVersion::AUTHORITY_ROTATION {
-            return Err(Status::failed_precondition(format!(
-                "rotating the certificate authority needs cluster version {}, but the cluster is at version {}: upgrade all coordinators",
-                ClusterVersion::AUTHORITY_ROTATION,
-                cluster.version()
-            )));
-        }
-        let mut peers = self.confirmations.by_peer().into_iter();
-        if let Some((peer, _)) = peers.find(|(_, report)| report.is_from_older_build()) {
-            return Err(Status::failed_precondition(describe_older_build(&peer)));
-        }
+    async fn begin_rotation(&self) -> Result<(Rotation, Authority), Status> {
         let current = self.signer()?;
         let keys = current.generate_successor();
         let keys = keys.map_err(|error| Status::internal(error.to_string()))?;
@@ -238,8 +226,7 @@ impl Api {
             // A peer has no confirmation if it has no open session. The arms that `continue` are
             // the peers that the step does not wait for.
             let sentence = match (&peer, confirmations.get(&peer)) {
-                (_, Some(report)) if report.trust_stamp == Some(trust_stamp) => continue,
-                (_, Some(report)) if report.is_from_older_build() => describe_older_build(&peer),
+                (_, Some(Some(reported))) if *reported == trust_stamp => continue,
                 (SessionPeer::Worker(worker), None) if worker.incarnation > newest => continue,
                 (SessionPeer::Node(id), None)
                     if request.skip_absent_nodes && is_lost(cluster, id) =>
@@ -271,15 +258,4 @@ fn describe_unreachable(id: ReplicaId, reason: &str) -> String {
     format!(
         "{reason}; start this coordinator, or run `convoy cluster remove {id}` and add it back after the rotation"
     )
-}
-
-fn describe_older_build(peer: &SessionPeer) -> String {
-    match peer {
-        SessionPeer::Node(id) => format!("node {id} runs an older build: upgrade it"),
-        SessionPeer::Worker(worker) => {
-            format!(
-                "{worker} runs an older build: upgrade Convoy on the worker's node, then pause and resume the job"
-            )
-        }
-    }
 }

@@ -7,14 +7,12 @@ use std::net::SocketAddr;
 
 use convoy_access::gate::Principal;
 use convoy_access::tls::Identity;
-use convoy_common::ids::NodeId;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report as FromAgent;
 use convoy_proto::v1::agents_server::Agents;
 use convoy_proto::v1::worker_report::Report as FromWorker;
 use convoy_proto::v1::workers_server::Workers;
-use futures::{TryStreamExt, future, stream};
-use prost::Message as _;
+use futures::{TryStreamExt, stream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
@@ -80,7 +78,6 @@ async fn open_agent_session(
     let mut hello = convert::agent_hello(read_hello(api, &mut reports).await?)?;
     let secrets = AgentSecrets::new(api, caller, &hello.agent.node)?;
     hello.offer.has_certificate = secrets.is_some();
-    let max_message_bytes = hello.offer.max_message_bytes();
     let (node, session) = (hello.agent.node.clone(), api.next_session());
     let (directive_sender, directive_receiver, closed) = channel();
     api.call_leader(|reply| {
@@ -94,7 +91,7 @@ async fn open_agent_session(
     })
     .await?;
     let (reporting_node, detached_node) = (node.clone(), node.clone());
-    let confirmation = (api.confirmations).register(session, SessionPeer::Node(node.clone()));
+    let confirmation = (api.confirmations).register(session, SessionPeer::Node(node));
     tokio::spawn(forward_reports(
         reports,
         closed,
@@ -117,28 +114,10 @@ async fn open_agent_session(
         },
     ));
     let directives = directive_stream(directive_receiver, convert::agent_directive);
-    let directives = match secrets {
+    Ok(match secrets {
         Some(secrets) => secrets.add_to(directives),
         None => directives,
-    };
-    Ok(without_oversized(directives, max_message_bytes, node))
-}
-
-/// Drops the directives that the agent can't decode, since a released agent would exit on them.
-/// Only their own requests then fail: the leader keeps the list of workers within the limit.
-fn without_oversized(
-    directives: ResponseStream<v1::AgentDirective>,
-    max_bytes: usize,
-    node: NodeId,
-) -> ResponseStream<v1::AgentDirective> {
-    Box::pin(directives.try_filter(move |directive| {
-        let bytes = directive.encoded_len();
-        let fits = bytes <= max_bytes;
-        if !fits {
-            tracing::warn!(%node, bytes, max_bytes, "dropped a message that is too large for the node's agent: upgrade the agent");
-        }
-        future::ready(fits)
-    }))
+    })
 }
 
 async fn open_worker_session(
@@ -272,23 +251,4 @@ fn directive_stream<D: Send + 'static, M: Send + 'static>(
             }
         },
     ))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::leader::AgentDirective;
-
-    #[tokio::test]
-    async fn directive_that_the_agent_cannot_decode_is_dropped() {
-        let directive = |bytes| {
-            let reason = "x".repeat(bytes);
-            convert::agent_directive(AgentDirective::Shutdown { reason })
-        };
-        let directives = stream::iter([Ok(directive(200)), Ok(directive(50))]);
-        let node = NodeId::try_from("n1".to_owned()).unwrap();
-        let sent = without_oversized(Box::pin(directives), 100, node);
-        let sent: Vec<_> = sent.try_collect().await.unwrap();
-        assert_eq!(sent, [directive(50)]);
-    }
 }

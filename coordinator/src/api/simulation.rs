@@ -16,9 +16,8 @@ use convoy_journal::{Disk, SnapshotMeta};
 use convoy_proto::raft;
 use convoy_state_machine::replica;
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command, codec};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 pub use calls::{Call, coordinator_at};
 pub use convoy_wire::redirect::Redirect;
@@ -29,7 +28,7 @@ pub use crate::replication::{CoordinatorFailure, SnapshotInProgress};
 use super::Api;
 use crate::chaos::Chaos;
 use crate::config::Timings;
-use crate::leader::{Event, Leader, LeaderParams, Reply};
+use crate::leader::{Event, Leader, LeaderParams};
 use crate::replication::{
     FatalErrorHandler, ReplicatedLog, SimulatedHandles, SimulatedReplica, simulated_address,
 };
@@ -49,19 +48,17 @@ pub struct Coordinator<D: Disk> {
 }
 
 impl<D: Disk> Coordinator<D> {
-    /// Starts a coordinator from what `replica` recovered from its disk. `max_version` is the
-    /// newest cluster version that its build supports.
+    /// Starts a coordinator from what `replica` recovered from its disk.
     ///
     /// # Errors
     /// If its snapshot can't be read.
     pub fn new(
         replica: Replica<D>,
         start: &ReplicaStartup,
-        max_version: ClusterVersion,
         timings: Timings,
     ) -> Result<Self, CoordinatorFailure> {
         let own_id = replica.id();
-        let (replica, handles) = SimulatedReplica::new(replica, start, max_version)?;
+        let (replica, handles) = SimulatedReplica::new(replica, start)?;
         let SimulatedHandles {
             log,
             directory,
@@ -82,7 +79,6 @@ impl<D: Disk> Coordinator<D> {
             hello_timeout: timings.hello_timeout,
             session_counter: Default::default(),
             // Skip waiting for the cluster version: simulated calls have no timers.
-            has_version: Arc::new(().into()),
             directory: directory.clone(),
             chaos: Chaos::new(false, own_id, handle.clone()),
             replica: handle,
@@ -199,21 +195,13 @@ impl<D: Disk> Coordinator<D> {
         self.replica.has_requests()
     }
 
-    /// Delivers the introduction that another coordinator sends on each new connection. Returns
-    /// false if that coordinator's build is too old for the cluster.
+    /// Delivers the introduction that another coordinator sends on each new connection.
     pub fn accept_introduction(
         &mut self,
         (id, replica): (ReplicaId, replica::Replica),
         now: MonotonicTime,
-    ) -> bool {
-        let (reply, mut response) = oneshot::channel();
-        let introduced = Event::Introduction {
-            id,
-            replica,
-            reply: Reply(reply),
-        };
-        self.leader.handle(introduced, now);
-        matches!(response.try_recv(), Ok(Ok(())))
+    ) {
+        self.leader.handle(Event::Introduction { id, replica }, now);
     }
 
     /// The id and description that this coordinator sends to the others.

@@ -79,10 +79,6 @@ impl CheckpointSearches {
         let mut awaits_response = false;
         for (node, agent) in sessions.agents() {
             self.first_agent_at.get_or_insert(now);
-            // An agent that can't search counts as having found nothing.
-            if !agent.finds_checkpoints {
-                responded.insert(node.clone());
-            }
             if responded.contains(node) {
                 continue;
             }

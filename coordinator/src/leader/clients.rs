@@ -15,11 +15,9 @@ mod slices;
 use convoy_common::ids::JobId;
 use convoy_state_machine::command::NodeRemoval;
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command, CommandResult, Outcome};
 use tokio::sync::watch;
 
-use super::error::KeyTooNew;
 use super::jobs::may_move;
 use super::proposals::Waiter;
 use super::sessions::Sessions;
@@ -100,9 +98,6 @@ impl<L: Log> Leader<L> {
                     workers,
                     request,
                 } = *submission;
-                if let Some(refusal) = KeyTooNew::find(&spec, self.cluster.version()) {
-                    return reply.send(Err(LeaderError::KeyTooNew(refusal)));
-                }
                 let command = Command::SubmitJob {
                     spec,
                     workers,
@@ -153,25 +148,14 @@ impl<L: Log> Leader<L> {
         }
         Ok(match change {
             StateChange::Command(command) => *command,
-            StateChange::RemoveNode { node, force }
-                if self.cluster.version() >= ClusterVersion::GUARDED_NODE_REMOVAL =>
-            {
-                Command::ForgetNode(NodeRemoval { node, force })
-            }
-            // The older `RemoveNode` command doesn't check for last copies when it is applied, so
-            // the leader checks before proposing it.
             StateChange::RemoveNode { node, force } => {
-                match self.cluster.check_last_copies(&node) {
-                    Err(rejection) if !force => return Err(LeaderError::State(rejection)),
-                    Ok(()) | Err(_) => Command::RemoveNode { node },
-                }
+                Command::ForgetNode(NodeRemoval { node, force })
             }
             StateChange::ResumeJob { job, from_start } => {
                 // A restart from the first step carries a new attempt number.
                 let restart_attempt = from_start.then(|| self.leadership.next_attempt());
                 let record = self.cluster.job(&job);
-                let may_move =
-                    record.is_some_and(|job| may_move(&self.cluster, job, &self.sessions));
+                let may_move = record.is_some_and(|job| may_move(job, &self.sessions));
                 Command::ResumeJob {
                     job,
                     from_start: restart_attempt,

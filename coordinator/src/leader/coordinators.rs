@@ -1,7 +1,6 @@
-//! The leader's management of the coordinators: adds, promotes and removes Raft members, records
-//! their addresses and builds, and raises the cluster version (the feature level in use) once all
-//! of them support a newer one. A coordinator joins as a non-voting learner, and is promoted to
-//! voter when it has caught up.
+//! The leader's management of the coordinators: adds, promotes and removes Raft members, and
+//! records their addresses and builds. A coordinator joins as a non-voting learner, and is
+//! promoted to voter when it has caught up.
 
 mod requests;
 
@@ -10,8 +9,7 @@ use std::collections::BTreeMap;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_consensus::{MembershipChange, ProposalError, ReplicaId, Replicas};
 use convoy_state_machine::replica::Replica;
-use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Cluster, Command, CommandResult, Rejection};
+use convoy_state_machine::{Cluster, Command, CommandResult};
 
 use super::clients::expect_done;
 use super::proposals::{Proposals, Waiter};
@@ -86,26 +84,8 @@ impl Coordinators {
     }
 
     /// Records another coordinator's description of itself.
-    ///
-    /// Rejects a build that is too old for the cluster version, because it couldn't apply committed
-    /// commands.
-    pub(super) fn on_introduction(
-        &mut self,
-        id: ReplicaId,
-        replica: Replica,
-        cluster: &Cluster,
-    ) -> Result<(), LeaderError> {
-        let (needed, supports) = (cluster.version(), replica.supports);
-        if supports < needed {
-            return Err(LeaderError::State(Rejection::ReplicaTooOld {
-                replica: id,
-                build: replica.build,
-                supports,
-                needed,
-            }));
-        }
+    pub(super) fn on_introduction(&mut self, id: ReplicaId, replica: Replica) {
         self.introductions.insert(id, replica);
-        Ok(())
     }
 
     /// Proposes the first step of adding a coordinator: [`CoordinatorStep::RecordAddress`].
@@ -114,18 +94,12 @@ impl Coordinators {
         replica: ReplicaId,
         address: String,
         reply: Option<Reply<()>>,
-        cluster: &Cluster,
         proposals: &mut Proposals,
     ) {
         self.requested_addresses.insert(replica, address.clone());
         let command = Command::SetCoordinator {
             replica,
-            description: Replica {
-                raft_address: address.clone(),
-                api_address: address,
-                build: UNKNOWN_BUILD.to_owned(),
-                supports: cluster.version(),
-            },
+            description: Replica::new(address, UNKNOWN_BUILD.to_owned()),
         };
         let step = CoordinatorStep::RecordAddress { replica, reply };
         proposals.propose(command, Waiter::Coordinator(step));
@@ -177,7 +151,7 @@ impl Coordinators {
         }
     }
 
-    /// Proposes new introductions, version upgrades and promotions.
+    /// Proposes new introductions and promotions.
     pub(super) fn tick(
         &mut self,
         cluster: &Cluster,
@@ -185,10 +159,6 @@ impl Coordinators {
         proposals: &mut Proposals,
     ) {
         self.propose_introductions(cluster, proposals);
-        if let Some(version) = next_version(cluster, &self.members) {
-            tracing::info!(%version, "all coordinators support a newer cluster version");
-            proposals.propose(Command::SetClusterVersion { version }, Waiter::Nobody);
-        }
         self.ticks += 1;
         if self.ticks >= PROMOTION_TICKS {
             self.ticks = 0;
@@ -260,17 +230,4 @@ fn reply_if_awaited(reply: Option<Reply<()>>, result: Result<(), LeaderError>) {
     if let Some(reply) = reply {
         reply.send(result);
     }
-}
-
-/// The newest cluster version that all members and all other recorded coordinators support, if it
-/// is newer than the committed one.
-fn next_version(cluster: &Cluster, members: &Replicas) -> Option<ClusterVersion> {
-    let mut member_ids = members.voters.iter().chain(&members.learners);
-    // A member without a record has not said yet which version it supports.
-    if !member_ids.all(|id| cluster.replica(*id).is_some()) {
-        return None;
-    }
-    let supported = cluster.replicas().map(|(_, replica)| replica.supports);
-    let newest = supported.fold(ClusterVersion::NEWEST, Ord::min);
-    (newest > cluster.version()).then_some(newest)
 }

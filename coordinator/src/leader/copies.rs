@@ -20,7 +20,6 @@ use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::records::{Checkpoint, CheckpointKey};
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 
 use super::AgentDirective;
@@ -261,9 +260,7 @@ impl Copies {
     /// Whether the node's agent is connected, supports copies and has no order in flight.
     fn is_available(&self, node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> bool {
         let offer = cluster.node(node).map(|record| &record.offer);
-        // An older cluster version couldn't record the result.
-        cluster.version() >= ClusterVersion::CHECKPOINT_COPIES
-            && sessions.agent(node).is_some()
+        sessions.agent(node).is_some()
             && offer.is_some_and(|offer| !offer.copies_address.is_empty())
             && self.planner.order(node).is_none()
     }

@@ -5,12 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use convoy_common::ids::{JobId, NodeId, WorkerRef};
-use convoy_common::limits::MAX_ASSIGNMENT_BYTES;
-use convoy_state_machine::Command;
 use convoy_state_machine::actions::desired_workers;
 use convoy_state_machine::job::{Job, JobPhase};
 
-use super::proposals::Waiter;
 use super::sessions::DirectiveSendError;
 use super::{AgentDirective, DesiredWorker, Leader};
 use crate::command_log::Log;
@@ -117,8 +114,7 @@ impl<L: Log> Leader<L> {
     /// Sends the agent the workers that it should run and those that it should stop, unless it
     /// already has these lists.
     fn send_desired_workers(&mut self, node: &NodeId) {
-        let mut desired = self.desired_workers_on(node);
-        let oversized = self.remove_oversized(node, &mut desired);
+        let desired = self.desired_workers_on(node);
         let holders = self.cluster.holders_on(node).map(|(_, worker)| worker);
         let staying = BTreeSet::from_iter(desired.iter().map(|entry| &entry.worker));
         let departing = holders.filter(|holder| !staying.contains(holder));
@@ -146,43 +142,6 @@ impl<L: Log> Leader<L> {
         if sent == Err(DirectiveSendError::Full) {
             self.sessions.drop_slow_agent(node);
         }
-        for worker in oversized {
-            let reason = format!(
-                "its job's spec is too long for the agent of node {node}, beside those of the \
-                 node's other workers: shorten the spec, or upgrade the agent"
-            );
-            let eviction = Command::EvictWorker { worker, reason };
-            self.proposals.propose(eviction, Waiter::Nobody);
-        }
-    }
-
-    /// Removes and returns the workers that don't fit into one message to the node's agent. Workers
-    /// that already run have precedence, and then those with small specs.
-    ///
-    /// The scheduler makes no such placement. But an older leader may have, and a command restarts
-    /// in its old slots even if an older agent has taken over the node.
-    fn remove_oversized(&self, node: &NodeId, desired: &mut Vec<DesiredWorker>) -> Vec<WorkerRef> {
-        let Some(agent) = self.sessions.agent(node) else {
-            return Vec::new();
-        };
-        // Every slot holder is named in the message, as a desired or a departing worker.
-        let mut bytes = self.cluster.holders_on(node).count() * MAX_ASSIGNMENT_BYTES;
-        let mut by_precedence = Vec::from_iter(desired.iter());
-        by_precedence.sort_by_cached_key(|entry| {
-            let assigned = self.cluster.current_worker(&entry.worker);
-            let has_started = assigned.is_ok_and(|(_, assigned)| assigned.pid() != 0);
-            (!has_started, entry.spec_json.len())
-        });
-        let mut oversized = Vec::new();
-        for entry in by_precedence {
-            if bytes + entry.spec_json.len() <= agent.offer.max_message_bytes() {
-                bytes += entry.spec_json.len();
-            } else {
-                oversized.push(entry.worker.clone());
-            }
-        }
-        desired.retain(|entry| !oversized.contains(&entry.worker));
-        oversized
     }
 
     fn desired_workers_on(&self, node: &NodeId) -> Vec<DesiredWorker> {

@@ -1,13 +1,11 @@
 //! The errors that the leader loop returns to clients, agents and workers.
 
 use convoy_common::address::CoordinatorAddress;
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{JobId, NodeId, StepIndex, WorkerRef};
 use convoy_consensus::ProposalError;
 use convoy_state_machine::job::Job;
-use convoy_state_machine::spec::StoredSpec;
 use convoy_state_machine::time::Seconds;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Outcome, Rejection};
 
 use crate::replication::Directory;
@@ -17,8 +15,6 @@ use crate::replication::Directory;
 pub(crate) enum LeaderError {
     #[error(transparent)]
     State(Rejection),
-    #[error("{}", .0.diagnostic())]
-    KeyTooNew(KeyTooNew),
     #[error(
         "node {node} may have the only copy of {files}: start its agent and drain it, or add \
          --force to lose them"
@@ -26,15 +22,6 @@ pub(crate) enum LeaderError {
     NodeHasLastFiles { node: NodeId, files: String },
     #[error("there is no job {job}")]
     NoSuchJob { job: JobId },
-    #[error(
-        "{peer} (build {build}) speaks protocol {peer_version}, but this coordinator speaks {own_version}: use the same version of Convoy on both ends"
-    )]
-    Protocol {
-        peer: String,
-        build: String,
-        peer_version: u32,
-        own_version: u32,
-    },
     #[error("{peer} opened a newer session, which replaces this one")]
     Replaced { peer: String },
     #[error(
@@ -120,61 +107,11 @@ pub(crate) enum LeaderError {
     ShuttingDown,
 }
 
-/// A spec has a key that the cluster's version does not support yet. The state would refuse it too,
-/// but without naming the key, which `convoy new` may have written unasked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct KeyTooNew {
-    key: &'static str,
-    /// How to submit the job without it.
-    cure: &'static str,
-    needed: ClusterVersion,
-    committed: ClusterVersion,
-}
-
-impl KeyTooNew {
-    pub(super) fn find(spec: &StoredSpec, committed: ClusterVersion) -> Option<Self> {
-        let refusal = |key, cure, needed| {
-            (committed < needed).then_some(Self {
-                key,
-                cure,
-                needed,
-                committed,
-            })
-        };
-        if spec.is_watched() {
-            let cure = "without --watch";
-            refusal("command.watch", cure, ClusterVersion::LEARNED_TIMEOUTS)
-        } else if spec.learns_timeouts() {
-            let cure = "with --set elastic.learn_timeouts=false";
-            refusal(
-                "elastic.learn_timeouts",
-                cure,
-                ClusterVersion::LEARNED_TIMEOUTS,
-            )
-        } else {
-            None
-        }
-    }
-
-    fn diagnostic(&self) -> Diagnostic {
-        let headline = format!(
-            "{} needs cluster version {} (current version: {})",
-            self.key, self.needed, self.committed
-        );
-        Diagnostic::error(Code::OLD_VERSION, headline)
-            .hint("upgrade any coordinator that runs an older release")
-            .hint(format!("or submit the job {}", self.cure))
-    }
-}
-
 impl LeaderError {
     /// `None` if the error has no more than its text.
     pub(crate) fn diagnostic(&self) -> Option<Diagnostic> {
         if let Self::NoSuchJob { job } = self {
             return Some(Rejection::UnknownJob { job: job.clone() }.diagnostic());
-        }
-        if let Self::KeyTooNew(refusal) = self {
-            return Some(refusal.diagnostic());
         }
         if let Self::ProfileNotStarted(diagnostic) = self {
             return Some(Diagnostic::clone(diagnostic));

@@ -52,12 +52,10 @@ pub(crate) enum Event {
     /// A read that any coordinator serves from its local state, which may be stale.
     StaleRead(StateRead),
     Coordinator(CoordinatorRequest),
-    /// Another coordinator has connected and described itself. It is rejected if its build is too
-    /// old.
+    /// Another coordinator has connected and described itself.
     Introduction {
         id: ReplicaId,
         replica: Replica,
-        reply: Reply<()>,
     },
     AgentAttach(AgentAttach),
     AgentReport {
@@ -103,8 +101,8 @@ impl Event {
             Self::Coordinator(request) => request.reject(error),
             Self::AgentAttach(attach) => attach.reply.send(Err(error)),
             Self::WorkerAttach(attach) => attach.reply.send(Err(error)),
-            Self::Introduction { reply, .. } => reply.send(Err(error)),
             Self::Log(_)
+            | Self::Introduction { .. }
             | Self::AgentReport { .. }
             | Self::AgentDetached { .. }
             | Self::WorkerReport { .. }
@@ -147,7 +145,7 @@ pub(crate) enum AgentReport {
     },
     Started {
         worker: WorkerRef,
-        /// The job's owner token. `None` from older agents.
+        /// The job's owner token.
         token: Option<OwnerToken>,
         pid: u32,
         log_path: String,
@@ -200,7 +198,6 @@ pub(crate) enum AgentDirective {
         members: Arc<[String]>,
         /// See [`v1::Welcome::slowdown`](convoy_proto::v1::Welcome::slowdown).
         slowdown: u32,
-        restarts_workers: bool,
     },
     FindCheckpoint(CheckpointQuery),
     Desired {
@@ -249,17 +246,12 @@ pub(crate) struct WorkerAttach {
 
 #[derive(Clone, Debug)]
 pub(crate) struct WorkerHello {
-    pub(crate) protocol_version: u32,
     pub(crate) build: String,
     pub(crate) worker: WorkerRef,
     pub(crate) pid: u32,
     pub(crate) data_address: String,
     pub(crate) supports_shortcuts: bool,
     pub(crate) supports_spares: bool,
-    pub(crate) supports_encryption: bool,
-    pub(crate) reports_stacks: bool,
-    pub(crate) records_profiles: bool,
-    pub(crate) saves_state: bool,
     /// The node that the worker's token was issued to. `None` if the worker used the cluster key.
     pub(crate) token_node: Option<NodeId>,
 }

@@ -150,7 +150,7 @@ impl LiveJob {
         if self.continue_last_save(cx) {
             return;
         }
-        if let Some(command) = enforce_time_limit(cx.cluster, cx.job, cx.proposals.unix_ms()) {
+        if let Some(command) = enforce_time_limit(cx.job, cx.proposals.unix_ms()) {
             return cx.propose_decision(command);
         }
 

@@ -27,7 +27,7 @@ pub(super) struct Leadership {
     stage: Stage,
     /// The number of attempts to form a generation in this term.
     attempt_counter: u64,
-    /// Events that arrived in the `Elected` stage.
+    /// Events that arrived in the `Elected` or `Upgrading` stage.
     deferred: Vec<Event>,
 }
 
@@ -37,7 +37,10 @@ enum Stage {
     Follower,
     /// Elected, but entries that earlier leaders acknowledged may not be applied yet.
     Elected { term: u64 },
-    /// Has applied an entry of its own term, and may act as the leader.
+    /// Has applied an entry of its own term, and waits until this build's cluster version is
+    /// committed. It proposes nothing else.
+    Upgrading { term: u64 },
+    /// May act as the leader.
     Active { term: u64 },
 }
 
@@ -46,11 +49,16 @@ impl Leadership {
         matches!(self.stage, Stage::Active { .. })
     }
 
+    /// Whether a proposal that the log has rejected is worth repeating.
+    pub(super) fn may_propose(&self) -> bool {
+        matches!(self.stage, Stage::Upgrading { .. } | Stage::Active { .. })
+    }
+
     /// The leader's term, or 0 on a follower.
     pub(super) fn term(&self) -> u64 {
         match self.stage {
             Stage::Follower => 0,
-            Stage::Elected { term } | Stage::Active { term } => term,
+            Stage::Elected { term } | Stage::Upgrading { term } | Stage::Active { term } => term,
         }
     }
 
@@ -85,13 +93,15 @@ impl Leadership {
                 | Event::WorkerDetached { .. },
             ) => return Some(event),
             (_, Event::Coordinator(request)) if request.works_on_followers() => return Some(event),
-            (Stage::Elected { .. }, _) if self.deferred.len() < MAX_DEFERRED_EVENTS => {
+            (Stage::Elected { .. } | Stage::Upgrading { .. }, _)
+                if self.deferred.len() < MAX_DEFERRED_EVENTS =>
+            {
                 self.deferred.push(event);
                 return None;
             }
             // Rejected below: this is a follower, or too many events are deferred already.
             (
-                Stage::Elected { .. } | Stage::Follower,
+                Stage::Elected { .. } | Stage::Upgrading { .. } | Stage::Follower,
                 Event::Client(_)
                 | Event::Coordinator(_)
                 | Event::AgentAttach(_)
@@ -111,14 +121,14 @@ impl<L: Log> Leader<L> {
                 term,
                 is_settled: true,
             } => {
-                if self.leadership.stage == (Stage::Active { term }) {
+                if self.leadership.may_propose() && self.leadership.term() == term {
                     return;
                 }
                 // Keep the events that were deferred since this term's election.
                 if self.leadership.stage != (Stage::Elected { term }) {
                     self.step_down();
                 }
-                self.take_over(term);
+                self.upgrade_or_take_over(term);
             }
             Role::Leader {
                 term,
@@ -143,6 +153,28 @@ impl<L: Log> Leader<L> {
         }
     }
 
+    fn upgrade_or_take_over(&mut self, term: u64) {
+        let version = ClusterVersion::NEWEST;
+        if self.cluster.version() == version {
+            return self.take_over(term);
+        }
+        self.leadership.stage = Stage::Upgrading { term };
+        self.proposals
+            .propose(Command::SetClusterVersion { version }, Waiter::Nobody);
+    }
+
+    /// Returns whether this coordinator has begun to act as the leader.
+    pub(super) fn take_over_if_upgraded(&mut self) -> bool {
+        let Stage::Upgrading { term } = self.leadership.stage else {
+            return false;
+        };
+        let is_upgraded = self.cluster.version() == ClusterVersion::NEWEST;
+        if is_upgraded {
+            self.take_over(term);
+        }
+        is_upgraded
+    }
+
     /// Starts acting as the leader.
     fn take_over(&mut self, term: u64) {
         tracing::info!(term, jobs = self.cluster.job_count(), "leads");
@@ -164,11 +196,9 @@ impl<L: Log> Leader<L> {
             }
         }
         self.needs_round = true;
-        if self.cluster.version() >= ClusterVersion::EVENTS {
-            let replica = self.directory.own_id();
-            let elected = Command::LeaderElected { replica, term };
-            self.proposals.propose(elected, Waiter::Nobody);
-        }
+        let replica = self.directory.own_id();
+        let elected = Command::LeaderElected { replica, term };
+        self.proposals.propose(elected, Waiter::Nobody);
         for event in std::mem::take(&mut self.leadership.deferred) {
             self.dispatch(event);
         }

@@ -8,7 +8,6 @@ use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_common::stacks::ProcessStack;
 use convoy_common::watch::WatchedSteps;
 use convoy_state_machine::Command;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::proposals::Waiter;
 use super::{AgentDirective, Leader, LeaderError};
@@ -53,12 +52,11 @@ impl<L: Log> Leader<L> {
         session.load = Some(report.encoded);
         let agent = session.agent_ref(node);
         let stored = self.cluster.node(node).map(|stored| &stored.fault);
-        if self.cluster.version() >= ClusterVersion::NODE_FAULTS && stored != Some(&report.fault) {
+        if stored != Some(&report.fault) {
             let fault = report.fault;
             let command = Command::RecordNodeFault { agent, fault };
             self.proposals.propose(command, Waiter::Nobody);
         }
-        self.announce_restarts(node);
         self.on_upload_retry(node, report.upload_retry);
         for load in report.workers {
             self.on_worker_load(node, load);
@@ -80,21 +78,6 @@ impl<L: Log> Leader<L> {
         })
     }
 
-    /// Tells an agent that connected before a cluster upgrade that it may now request worker
-    /// restarts.
-    fn announce_restarts(&mut self, node: &NodeId) {
-        let is_supported = self.cluster.version() >= ClusterVersion::WORKER_RESTARTS;
-        let agent = self.sessions.agent(node);
-        if !is_supported || agent.is_none_or(|agent| agent.restarts_workers) {
-            return;
-        }
-        let members = self.member_addresses();
-        if let Some(agent) = self.sessions.agent_mut(node) {
-            agent.restarts_workers = true;
-            agent.send_welcome(self.leadership.term(), members, agent.slowdown);
-        }
-    }
-
     fn on_worker_load(&mut self, node: &NodeId, load: WorkerLoad) {
         let worker = load.worker;
         let Ok((job, assigned)) = self.cluster.current_worker(&worker) else {
@@ -112,7 +95,6 @@ impl<L: Log> Leader<L> {
         }
         if let Some(reason) = load.restart_reason
             && assigned.restart_reason.is_none()
-            && self.cluster.version() >= ClusterVersion::WORKER_RESTARTS
         {
             let worker = worker.clone();
             let command = Command::RestartWorker { worker, reason };

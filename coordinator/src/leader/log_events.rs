@@ -21,7 +21,6 @@ struct CommandEffects {
     impact: CommandImpact,
     changes_coordinators: bool,
     changes_accounts: bool,
-    is_upgrade: bool,
     lost_node: Option<NodeId>,
     /// The node and checkpoint step whose copy or deletion the command records.
     completed_copy: Option<(NodeId, StepIndex)>,
@@ -63,7 +62,6 @@ impl CommandEffects {
                 Command::SetCoordinator { .. } | Command::RemoveCoordinator { .. }
             ),
             changes_accounts: matches!(command, Command::ChangeAccounts(_)),
-            is_upgrade: matches!(command, Command::SetClusterVersion { .. }),
             lost_node,
             completed_copy,
             is_copy_loss: matches!(command, Command::CopyLost(_)),
@@ -159,11 +157,6 @@ impl<L: Log> Leader<L> {
 
     /// Updates the replication of checkpoints and inputs after a command was applied.
     fn update_copies(&mut self, effects: &CommandEffects, result: &CommandResult) {
-        if effects.is_upgrade {
-            self.cluster
-                .jobs_from(0)
-                .for_each(|job| self.copies.on_job_changed(job));
-        }
         if let Some(node) = &effects.node {
             self.copies.on_node_changed(node, &self.cluster);
             let has_changed = *result == Ok(Outcome::Done);
@@ -205,10 +198,6 @@ impl<L: Log> Leader<L> {
 
     /// Updates the leader's volatile state after a command was applied.
     fn update_leader_state(&mut self, effects: &CommandEffects, result: &CommandResult) {
-        if effects.is_upgrade {
-            self.sessions
-                .sync_offers(&self.cluster, &mut self.proposals);
-        }
         let job = effects.job.as_ref();
         if let Some(job) = job {
             self.views.mark_changed(job);
@@ -315,7 +304,7 @@ impl<L: Log> Leader<L> {
             }
             // Nobody would send these commands again, so they are retried at the next tick.
             Waiter::Report(_) | Waiter::Nobody => {
-                if self.leadership.is_leader()
+                if self.leadership.may_propose()
                     && let Some(command) = command
                 {
                     tracing::warn!(why = %log_error, command = ?command.command, "could not commit an update to the cluster state; will retry");

@@ -3,14 +3,13 @@
 
 use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_common::owner::OwnerToken;
-use convoy_proto::PROTOCOL_VERSION;
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::node::WithheldSlots;
-use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Command, CommandResult, Rejection};
+use convoy_state_machine::text::TextField;
+use convoy_state_machine::{Command, CommandResult};
 
-use super::copies::{CopyOutcome, CopyReport};
+use super::copies::CopyReport;
 use super::jobs::check_incarnation;
 use super::proposals::Waiter;
 use super::sessions::{AgentSession, Peer, WorkerSession, agent_name};
@@ -21,22 +20,10 @@ use super::{
 use crate::command_log::Log;
 
 impl<L: Log> Leader<L> {
-    /// Registers an agent, unless its protocol version differs, it has already joined a cluster
-    /// that was recovered to replace this one (a newer cluster epoch), or another agent may own its
-    /// node id.
+    /// Registers an agent, unless it has already joined a cluster that was recovered to replace
+    /// this one (a newer cluster epoch), or another agent may own its node id.
     pub(super) fn on_agent_attach(&mut self, attach: AgentAttach) {
-        let AgentHello { agent, offer, .. } = &attach.hello;
-        if offer.protocol_version != PROTOCOL_VERSION {
-            let (peer_version, own_version) = (offer.protocol_version, PROTOCOL_VERSION);
-            let (peer, build) = (agent_name(&agent.node), offer.build.clone());
-            tracing::warn!(%peer, theirs = peer_version, ours = own_version, "rejected an agent with a different protocol version: use the same version of Convoy on both ends");
-            return attach.reply.send(Err(LeaderError::Protocol {
-                peer,
-                build,
-                peer_version,
-                own_version,
-            }));
-        }
+        let AgentHello { agent, .. } = &attach.hello;
         if attach.hello.epoch > Some(self.cluster.epoch()) {
             let peer = agent_name(&agent.node);
             let reason = format!(
@@ -81,13 +68,6 @@ impl<L: Log> Leader<L> {
             reply,
         } = attach;
         let (node, offer) = (hello.agent.node, hello.offer);
-        if let Err(rejection @ Rejection::ClusterVersionNeeded { .. }) = &result
-            && self.cluster.version() == ClusterVersion::FIRST
-        {
-            // A new cluster raises its version soon after its first election, so the agent should
-            // retry.
-            return reply.send(Err(LeaderError::RetryLater(rejection.to_string())));
-        }
         if let Err(rejection) = result {
             tracing::warn!(%node, refusal = %rejection, "rejected an agent's registration");
             return reply.send(Err(LeaderError::State(rejection)));
@@ -96,15 +76,12 @@ impl<L: Log> Leader<L> {
         // agent has disconnected, which its session reports.
         let (term, members) = (self.leadership.term(), self.member_addresses());
         let slowdown = self.sessions.slowdown();
-        let restarts_workers = self.cluster.version() >= ClusterVersion::WORKER_RESTARTS;
         let _ = directive_sender.send(AgentDirective::Welcome {
             term,
             members,
             slowdown,
-            restarts_workers,
         });
         reply.send(Ok(()));
-        // Builds may differ, as in a rolling upgrade, as long as the protocol is the same.
         tracing::info!(%node, slots = offer.slots, build = %offer.build, own_build = crate::BUILD, "agent attached");
         let new_session = AgentSession {
             id: session,
@@ -112,16 +89,8 @@ impl<L: Log> Leader<L> {
             remote_address,
             outbound: directive_sender,
             allows_chaos: hello.allows_chaos,
-            // The builds that report an epoch are those that can search for checkpoints.
-            finds_checkpoints: hello.epoch.is_some(),
-            supports_cleanup: hello.supports_cleanup,
-            verifies_copies: hello.verifies_copies,
-            cancels_uploads: hello.cancels_uploads,
-            restores_files: hello.restores_files,
-            deletes_abandoned_slices: hello.deletes_abandoned_slices,
             offer,
             load: None,
-            restarts_workers,
             leave_reason: None,
             desired: None,
             departing: Vec::new(),
@@ -188,25 +157,12 @@ impl<L: Log> Leader<L> {
             AgentReport::Inputs(report) => self.on_input_report(node, session, &report),
             AgentReport::Leaving { reason } => {
                 self.sessions
-                    .on_agent_leaving(agent, &reason, &self.cluster, &mut self.proposals);
+                    .on_agent_leaving(agent, &reason, &mut self.proposals);
             }
         }
     }
 
-    fn on_copy_report(&mut self, agent: AgentRef, session: SessionId, mut copy_report: CopyReport) {
-        // An older agent answers a request to verify a copy with a copy report.
-        let legacy_problem = self.sessions.agent(&agent.node).and_then(|agent_session| {
-            self.copies
-                .inventory
-                .legacy_response(&agent.node, agent_session, &copy_report)
-        });
-        if let Some(problem) = legacy_problem {
-            return self.on_copies_verified(&agent.node, vec![problem]);
-        }
-        if let CopyOutcome::Stored { is_shared, .. } = &mut copy_report.outcome {
-            // Older cluster versions can't record that a copy is shared.
-            *is_shared &= self.cluster.version() >= ClusterVersion::SHARED_COPIES;
-        }
+    fn on_copy_report(&mut self, agent: AgentRef, session: SessionId, copy_report: CopyReport) {
         self.views.mark_changed(&copy_report.job);
         if let Some(command) = self
             .copies
@@ -293,10 +249,6 @@ impl<L: Log> Leader<L> {
             supports_spares,
             has_token: token_node.is_some(),
             supports_shortcuts: hello.supports_shortcuts,
-            supports_encryption: hello.supports_encryption,
-            reports_stacks: hello.reports_stacks,
-            records_profiles: hello.records_profiles,
-            saves_state: hello.saves_state,
             build,
             numerics: None,
             has_loaded: false,
@@ -309,7 +261,7 @@ impl<L: Log> Leader<L> {
         }
     }
 
-    fn admit_worker(&mut self, hello: &WorkerHello) -> Result<(), LeaderError> {
+    fn admit_worker(&self, hello: &WorkerHello) -> Result<(), LeaderError> {
         check_incarnation(&self.cluster, &hello.worker)?;
         if let Some(node) = &hello.token_node
             && !self.is_placed_on(&hello.worker, node)
@@ -319,10 +271,9 @@ impl<L: Log> Leader<L> {
                 hello.worker
             )));
         }
-        match self.job_context(&hello.worker.job) {
-            Some((job, mut cx)) => job.admit(&mut cx, hello),
-            None => Ok(()),
-        }
+        TextField::Build
+            .check(&hello.build)
+            .map_err(LeaderError::State)
     }
 
     pub(super) fn on_worker_report(

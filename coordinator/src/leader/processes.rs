@@ -1,12 +1,10 @@
 //! Handles agents' reports that a worker's process has started or ended, by proposing the commands
 //! that record this in the replicated state.
 
-use convoy_common::exit::ExitCause;
 use convoy_common::ids::{NodeId, WorkerRef};
 use convoy_state_machine::command::{AgentRef, Command};
 use convoy_state_machine::job::ExitReport;
 use convoy_state_machine::runs::record_master_port;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::proposals::Waiter;
 use super::sessions::Peer;
@@ -63,14 +61,6 @@ impl<L: Log> Leader<L> {
         mut exit_report: ExitReport,
     ) {
         tracing::info!(%worker, how = %exit_report.description, cause = ?exit_report.cause(), "worker ended");
-        // Drop the exit's cause if the cluster version is too old to record it.
-        let first_version = match exit_report.cause {
-            Some(ExitCause::OverLimit) => ClusterVersion::WORKER_LIMITS,
-            Some(_) | None => ClusterVersion::EXIT_CAUSES,
-        };
-        if self.cluster.version() < first_version {
-            exit_report.cause = None;
-        }
         self.sessions.stop_monitoring(&Peer::Worker(worker.clone()));
         if let Some((job, mut cx)) = self.job_context(&worker.job) {
             job.on_exited(&mut cx, &worker, &mut exit_report);

@@ -173,12 +173,6 @@ impl<L: Log> Leader<L> {
         let Some(session) = self.sessions.worker(worker) else {
             return RecordingState::Failed("it is not connected".to_owned());
         };
-        if !session.records_profiles {
-            return RecordingState::Failed(
-                "it runs an older release, which can't record profiles; upgrade its node"
-                    .to_owned(),
-            );
-        }
         let state = RecordingState::Requested(session.id);
         let directive = WorkerDirective::RecordProfile {
             profile: profile.started_unix_ms,

@@ -59,20 +59,10 @@ pub(super) struct AgentSession {
     pub(super) remote_address: Option<SocketAddr>,
     pub(super) outbound: DirectiveSender<AgentDirective>,
     pub(super) allows_chaos: bool,
-    /// Whether the agent's build supports [`AgentDirective::FindCheckpoint`].
-    pub(super) finds_checkpoints: bool,
-    pub(super) supports_cleanup: bool,
-    pub(super) verifies_copies: bool,
-    pub(super) cancels_uploads: bool,
-    pub(super) restores_files: bool,
-    pub(super) deletes_abandoned_slices: bool,
-    /// The agent's full offer. At older cluster versions the replicated state stores only part of
-    /// it.
+    /// The agent's offer, which may not be committed yet.
     pub(super) offer: NodeOffer,
     /// The node's last reported load.
     pub(super) load: Option<WireLoad>,
-    /// Whether the agent was told that the cluster version allows it to have workers restarted.
-    pub(super) restarts_workers: bool,
     /// Set once the agent has announced that it is leaving.
     pub(super) leave_reason: Option<String>,
     /// The workers that the agent was last instructed to run.
@@ -93,7 +83,6 @@ impl AgentSession {
             term,
             members,
             slowdown,
-            restarts_workers: self.restarts_workers,
         });
         // A `Welcome` resets the agent's permission to leave.
         self.may_leave = false;
@@ -110,10 +99,6 @@ pub(super) struct WorkerSession {
     pub(super) has_token: bool,
     pub(super) supports_shortcuts: bool,
     pub(super) supports_spares: bool,
-    pub(super) supports_encryption: bool,
-    pub(super) reports_stacks: bool,
-    pub(super) records_profiles: bool,
-    pub(super) saves_state: bool,
     /// The worker's build version.
     pub(super) build: String,
     /// Identifies the worker's numerical behaviour. Known once it has loaded the job.

@@ -21,7 +21,6 @@ mod hardware;
 mod inputs;
 mod interrupted_work;
 mod large_jobs;
-mod large_specs;
 mod last_save;
 mod leadership;
 mod load_reports;
@@ -37,6 +36,7 @@ mod stalls;
 mod startup_failures;
 mod stragglers;
 mod switch;
+mod upgrades;
 mod uploads;
 mod watch;
 

@@ -11,10 +11,10 @@ impl<L: Log> Leader<L> {
             self.sessions
                 .close_stale(&LeaderError::NotLeader { leader: None });
         }
+        self.proposals.retry_deferred();
         if !self.leadership.is_leader() {
             return;
         }
-        self.proposals.retry_deferred();
         self.sessions.adjust_slowdown(&self.cluster);
         self.coordinators
             .tick(&self.cluster, &self.directory, &mut self.proposals);
@@ -38,7 +38,7 @@ impl<L: Log> Leader<L> {
             .tick(&self.cluster, &mut self.proposals, now);
         self.usage_reports
             .tick(&self.cluster, &mut self.proposals, now);
-        if self.verifies_copies() {
+        if !self.is_single_run {
             self.copies
                 .inventory
                 .poll(&self.cluster, &self.sessions, now);

@@ -9,7 +9,6 @@ use convoy_state_machine::command::Command;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::usage_history::GpuSamples;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::proposals::{Proposals, Waiter};
 
@@ -57,9 +56,6 @@ impl UsageReports {
         }
         self.period_start = Some(now);
         let gpus = Vec::from_iter(std::mem::take(&mut self.gpus));
-        if cluster.version() < ClusterVersion::USAGE_HISTORY {
-            return;
-        }
         if gpus.is_empty() && cluster.usage_history().has_running_jobs() {
             proposals.propose(Command::RecordUsage { gpus: Vec::new() }, Waiter::Nobody);
         }

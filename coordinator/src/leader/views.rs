@@ -198,7 +198,6 @@ impl<L: Log> Leader<L> {
                 .into_iter()
                 .chain(self.bucket_warning(job))
                 .chain(self.duplicate_run_warning(job))
-                .chain(self.old_agent_warning(job))
                 .chain(live.failed_starts_warning(job))
                 .chain(straggler_warning),
         );

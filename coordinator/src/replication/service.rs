@@ -7,13 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use convoy_consensus::ReplicaId;
 use convoy_journal::{RealDisk, SnapshotMeta, Snapshots};
+use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_message::Body;
 use convoy_proto::raft::v1::raft_server::Raft;
 use convoy_proto::raft::v1::snapshot_piece::Piece;
-use convoy_proto::raft::{PROTOCOL_VERSION, v1};
 use convoy_state_machine::replica::Replica;
-use convoy_state_machine::version::ClusterVersion;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request as Call, Response, Status, Streaming};
@@ -23,7 +22,7 @@ use super::probe::has_exited;
 use super::request::DriverRequest;
 use super::snapshot_files;
 use super::streams::{IncomingStreams, SenderId, StreamId};
-use crate::leader::{Event, Reply};
+use crate::leader::Event;
 
 /// Limit on snapshot pieces waiting to be written.
 const MAX_BUFFERED_PIECES: usize = 2;
@@ -195,17 +194,10 @@ impl RaftService {
 
     async fn handle_introduction(&self, introduction: v1::Introduction) -> Result<(), Status> {
         self.check_cluster(introduction.cluster)?;
-        check_protocol(&introduction)?;
         let id = ReplicaId(introduction.replica);
-        let (reply, response) = oneshot::channel();
-        let event = Event::Introduction {
-            id,
-            replica: replica_from_introduction(introduction),
-            reply: Reply(reply),
-        };
-        self.events.send(event).await.map_err(|_| shutting_down())?;
-        let result = response.await.map_err(|_| shutting_down())?;
-        result.map_err(|error| Status::failed_precondition(error.to_string()))
+        let replica = replica_from_introduction(introduction);
+        let sent = self.events.send(Event::Introduction { id, replica }).await;
+        sent.map_err(|_| shutting_down())
     }
 
     fn check_cluster(&self, peer_cluster: u64) -> Result<(), Status> {
@@ -324,26 +316,10 @@ impl RaftService {
     }
 }
 
-fn check_protocol(introduction: &v1::Introduction) -> Result<(), Status> {
-    let (peer_version, own_version) = (introduction.protocol_version, PROTOCOL_VERSION);
-    if peer_version == own_version {
-        return Ok(());
-    }
-    let v1::Introduction { replica, build, .. } = introduction;
-    Err(Status::failed_precondition(format!(
-        "coordinator {replica} (build {build}) speaks protocol {peer_version} with other \
-         coordinators, but this one (build {}) speaks {own_version}: use the same version of \
-         Convoy for both",
-        crate::BUILD
-    )))
-}
-
 pub(super) fn replica_from_introduction(introduction: v1::Introduction) -> Replica {
     Replica {
-        raft_address: introduction.raft_address,
         api_address: introduction.api_address,
-        build: introduction.build,
-        supports: ClusterVersion(introduction.supports),
+        ..Replica::new(introduction.raft_address, introduction.build)
     }
 }
 

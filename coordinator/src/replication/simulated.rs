@@ -11,7 +11,6 @@ use convoy_journal::{Disk, SnapshotMeta};
 use convoy_proto::raft::v1;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::replica;
-use convoy_state_machine::version::ClusterVersion;
 use tokio::sync::{mpsc, watch};
 
 use super::adapter::{ReplicaAdapter, StopReason};
@@ -63,7 +62,6 @@ impl<D: Disk> SimulatedReplica<D> {
     pub(crate) fn new(
         replica: Replica<D>,
         start: &ReplicaStartup,
-        supports: ClusterVersion,
     ) -> Result<(Self, SimulatedHandles), CoordinatorFailure> {
         let own_id = replica.id();
         let cluster = match &start.restore {
@@ -78,12 +76,7 @@ impl<D: Disk> SimulatedReplica<D> {
             // The receiver exists as long as the log does.
             let _ = save.send((meta, cluster));
         };
-        let description = replica::Replica {
-            raft_address: simulated_address(own_id),
-            api_address: simulated_address(own_id),
-            build: crate::BUILD.to_owned(),
-            supports,
-        };
+        let description = replica::Replica::new(simulated_address(own_id), crate::BUILD.to_owned());
         let handles = SimulatedHandles {
             log: ReplicatedLog::new(
                 requests.clone(),

@@ -10,10 +10,10 @@ use convoy_consensus::{
     ProposalError, Replica, ReplicaConfig, ReplicaError, ReplicaId, ReplicaStartup, Status,
 };
 use convoy_journal::{JournalError, RealDisk, Snapshots};
-use convoy_proto::raft::{PROTOCOL_VERSION, v1};
+use convoy_proto::PROTOCOL_VERSION;
+use convoy_proto::raft::v1;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::replica;
-use convoy_state_machine::version::ClusterVersion;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -298,7 +298,6 @@ fn introduction(settings: &ReplicaSettings, advertised: &CoordinatorAddress) -> 
         raft_address: address.clone(),
         api_address: address,
         build: crate::BUILD.to_owned(),
-        supports: ClusterVersion::NEWEST.0,
         protocol_version: PROTOCOL_VERSION,
     }
 }

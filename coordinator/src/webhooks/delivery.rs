@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 use convoy_common::config::{WebhookConfig, WebhookEvent};
 use convoy_state_machine::Command;
 use convoy_state_machine::event::{Event, EventKind, EventLog};
-use convoy_state_machine::version::ClusterVersion;
 use convoy_stores::PostError;
 use tokio::time::{sleep, timeout};
 
@@ -78,8 +77,7 @@ impl Delivery {
     /// Makes one attempt at the next message. Returns `None` if there is nothing to do, or if this
     /// coordinator is not the leader.
     async fn advance(&mut self) -> Option<()> {
-        let cluster = self.source.leader_state().await;
-        let cluster = cluster.filter(|cluster| cluster.version() >= ClusterVersion::WEBHOOKS)?;
+        let cluster = self.source.leader_state().await?;
         let Some(cursor) = cluster.webhook_cursor(&self.config.name) else {
             // A new webhook has no cursor. Whatever number is committed, the state machine starts
             // it at the newest event.

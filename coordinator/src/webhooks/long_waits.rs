@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use convoy_common::ids::JobId;
 use convoy_state_machine::Command;
-use convoy_state_machine::version::ClusterVersion;
 use tokio::time::{Instant, sleep};
 
 use crate::config::ms;
@@ -37,7 +36,7 @@ async fn poll(
     // A job that is still waiting keeps its start time, and all others are dropped.
     let since = |job: &JobId| (job.clone(), *waiting_since.get(job).unwrap_or(&now));
     *waiting_since = cluster.waiting_jobs().map(|job| since(&job.id)).collect();
-    if !source.directory.is_leader() || cluster.version() < ClusterVersion::LONG_WAITS {
+    if !source.directory.is_leader() {
         return None;
     }
     // Read the state again as the leader: just after an election, the local copy may lag behind the

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::JobId;
-use convoy_common::limits::{MAX_AGENT_MESSAGE_BYTES, MAX_MESSAGE_BYTES};
 use convoy_common::scheduling::EPHEMERAL_LABEL;
 use serde::{Deserialize, Serialize};
 
@@ -79,26 +78,15 @@ pub struct NodeOffer {
     /// Whether its agent authenticated with a certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_certificate: bool,
-    /// See [`Self::max_message_bytes`].
+    /// Set only in what cluster version 8 stored, and never read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_large_messages: bool,
     /// Only stored offers have it, and nothing reads it.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub newest_edition: u32,
-    /// Whether its agent knows `elastic.learn_timeouts` and `command.watch`.
+    /// Set only in what cluster version 8 stored, and never read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub detects_hangs: bool,
-}
-
-impl NodeOffer {
-    /// The size of the largest message that the agent can decode.
-    #[must_use]
-    pub fn max_message_bytes(&self) -> usize {
-        match self.accepts_large_messages {
-            true => MAX_AGENT_MESSAGE_BYTES,
-            false => MAX_MESSAGE_BYTES,
-        }
-    }
 }
 
 /// Slots in which the agent can't start a worker.

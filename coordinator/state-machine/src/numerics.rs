@@ -12,7 +12,6 @@ use crate::job::Job;
 use crate::limits::MAX_CLASS_BYTES;
 use crate::records::{Checkpoint, Digest};
 use crate::text::{ELLIPSIS, truncate_text};
-use crate::version::ClusterVersion;
 
 /// The hint for workers of a script whose results differ although their descriptions are equal.
 pub const SCRIPT_HINT: &str = "the script may be nondeterministic, for example if it depends on the time, its own random generator or the order of files; run `convoy validate` to check";
@@ -88,22 +87,6 @@ impl NumericsClass {
 
     fn items(&self) -> impl Iterator<Item = &str> {
         self.declared.split(", ")
-    }
-
-    /// Drops the fields that this cluster version does not store.
-    #[must_use]
-    pub fn for_version(self, version: ClusterVersion) -> Self {
-        let on_gpu = self
-            .on_gpu
-            .filter(|_| version >= ClusterVersion::GPU_NUMERICS);
-        let script = self
-            .script
-            .filter(|_| version >= ClusterVersion::SCRIPT_FINGERPRINTS);
-        Self {
-            on_gpu,
-            script,
-            ..self
-        }
     }
 
     /// Truncates the description to its limit.

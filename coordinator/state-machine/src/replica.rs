@@ -1,4 +1,4 @@
-//! The addresses and supported versions of coordinators. Raft membership is stored elsewhere.
+//! The addresses and builds of coordinators. Raft membership is stored elsewhere.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +13,19 @@ pub struct Replica {
     pub api_address: String,
     /// The name of its build.
     pub build: String,
-    /// The newest cluster version that its build knows.
+    /// The newest cluster version that its build knows. Only old journals depend on it.
     pub supports: ClusterVersion,
+}
+
+impl Replica {
+    /// A coordinator that serves everything at one `host:port`.
+    #[must_use]
+    pub fn new(address: String, build: String) -> Self {
+        Self {
+            raft_address: address.clone(),
+            api_address: address,
+            build,
+            supports: ClusterVersion::NEWEST,
+        }
+    }
 }

@@ -213,6 +213,8 @@ impl ClusterVersion {
 
 /// The features of version 9, which is not released.
 impl ClusterVersion {
+    /// The version rises whatever the coordinators have recorded: all of them speak one protocol.
+    pub const ONE_PROTOCOL: Self = Self(9);
     /// One worker can commit a whole checkpoint alone.
     pub const SINGLE_COPIES: Self = Self(9);
     /// The leader records a job's curves, and thinning them keeps their extremes.

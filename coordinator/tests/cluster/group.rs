@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-use convoy_client::{CoordinatorAddress, Endpoints, JobsClient};
+use convoy_client::{Connection, CoordinatorAddress, Endpoints, JobsClient};
 use convoy_common::ids::JobId;
 use convoy_coordinator::{
     Coordinator, CoordinatorSettings, ReplicaId, ReplicaLimits, ReplicationError, StartError,
@@ -18,7 +18,6 @@ use convoy_proto::v1;
 use convoy_proto::v1::coordinators_client::CoordinatorsClient;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
-use tonic::transport::Channel;
 
 use crate::proxy::Proxy;
 
@@ -208,9 +207,10 @@ impl Group {
             .unwrap()
     }
 
-    pub(crate) async fn channel(&self, id: u64) -> Option<Channel> {
+    pub(crate) async fn channel(&self, id: u64) -> Option<Connection> {
         let endpoint = tonic::transport::Endpoint::from_shared(self.endpoint(id).to_string());
-        endpoint.unwrap().connect().await.ok()
+        let channel = endpoint.unwrap().connect().await.ok()?;
+        Some(Connection::new(channel, None))
     }
 
     /// The coordinator's own status, or `None` if it does not respond.

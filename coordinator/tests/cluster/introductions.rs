@@ -1,10 +1,10 @@
 //! Tests the handshake ("introduction") that opens a Raft stream. An incompatible coordinator is
 //! rejected with an error that names both mismatched values.
 
+use convoy_proto::PROTOCOL_VERSION;
+use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_client::RaftClient;
-use convoy_proto::raft::{PROTOCOL_VERSION, v1};
 use convoy_proto::v1::CoordinatorMember;
-use convoy_state_machine::version::ClusterVersion;
 use tonic::{Code, Status};
 
 use crate::group::{Group, submit};
@@ -17,7 +17,6 @@ fn valid_introduction(group: &Group) -> v1::Introduction {
         raft_address: "127.0.0.1:7700".to_owned(),
         api_address: "127.0.0.1:7700".to_owned(),
         build: "9.9.9".to_owned(),
-        supports: ClusterVersion::NEWEST.0,
         protocol_version: PROTOCOL_VERSION,
     }
 }
@@ -62,21 +61,6 @@ async fn incompatible_coordinator_is_rejected_with_both_values() {
             "cluster name mismatch between two coordinators; set the same `cluster` in both configurations, or correct the addresses in `peers` (name hashes: receiver {cluster:016x}, sender {other_cluster:016x})"
         )
     );
-    let build = env!("CARGO_PKG_VERSION");
-    assert_eq!(
-        rejection_message(&group, |introduction| introduction.protocol_version = 7).await,
-        format!(
-            "coordinator 4 (build 9.9.9) speaks protocol 7 with other coordinators, but this one (build {build}) speaks \
-             {PROTOCOL_VERSION}: use the same version of Convoy for both"
-        )
-    );
-    // The cluster version is raised soon after startup, so either version may appear.
-    let message = rejection_message(&group, |introduction| introduction.supports = 0).await;
-    let versions = [ClusterVersion::FIRST, ClusterVersion::NEWEST];
-    let possible = versions.map(|version| {
-        format!("coordinator 4 (build 9.9.9) supports cluster version 0, not {version}: upgrade it first")
-    });
-    assert!(possible.contains(&message), "{message}");
     introduce(&group, 1, Some(valid_introduction(&group)))
         .await
         .unwrap();

@@ -4,11 +4,10 @@ use convoy_client::{Caller, Endpoints};
 use convoy_coordinator::{ReplicaLimits, StartMode};
 use convoy_proto::v1;
 use convoy_proto::v1::coordinators_client::CoordinatorsClient;
-use tonic::transport::Channel;
 
 use crate::group::{Group, assert_jobs_exist, assert_mentions, submit};
 
-pub(crate) async fn leader_client(group: &Group) -> CoordinatorsClient<Channel> {
+pub(crate) async fn leader_client(group: &Group) -> CoordinatorsClient<convoy_client::Connection> {
     let leader = group.leader().await;
     CoordinatorsClient::new(group.channel(leader).await.unwrap())
 }
@@ -112,13 +111,13 @@ async fn transfer_request_sent_to_a_follower_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn coordinators_report_their_build_version_and_address() {
+async fn coordinators_report_their_build_and_address() {
     let group = Group::start_three().await;
     let all_introduced = || async {
         let members = group.leader_status().await?.members;
         members
             .iter()
-            .all(|member| member.supports > 0 && !member.build.is_empty())
+            .all(|member| !member.build.is_empty())
             .then_some(members)
     };
     let members = group.eventually("all introductions", all_introduced).await;

@@ -55,12 +55,7 @@ pub(super) async fn open_agent(
     cluster: &SecuredCluster,
     credentials: &Credentials,
 ) -> Result<AgentSession, String> {
-    let opened = AgentSession::open(
-        &cluster.endpoints(credentials),
-        agent_hello(PROTOCOL_VERSION),
-        TIMEOUT,
-    )
-    .await;
+    let opened = AgentSession::open(&cluster.endpoints(credentials), agent_hello(), TIMEOUT).await;
     opened.map_err(|error| error.to_string())
 }
 

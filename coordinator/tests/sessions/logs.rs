@@ -186,12 +186,4 @@ async fn loss_files_are_listed_in_pages_and_read_after_the_job_has_ended() {
     let read = || jobs.read_loss_file(&job, &node, "a", 5);
     let (bytes, ()) = tokio::join!(read(), answer(("a", 5, ""), log_part("rest")));
     assert_eq!(bytes.unwrap(), b"rest");
-    // An old agent sees a request for the log of no worker.
-    let old = Outcome::Failure(parse_worker_ref(None).unwrap_err().to_string());
-    let (error, ()) = tokio::join!(read(), answer(("a", 5, ""), old));
-    let error = error.unwrap_err().to_string();
-    assert!(
-        error.contains("node n1: its agent runs an older build"),
-        "{error}"
-    );
 }

@@ -39,17 +39,15 @@ const SPEC: &str = r#"{
   "checkpoints": {"folder": "/checkpoints"}
 }"#;
 
-fn agent_hello(protocol_version: u32) -> v1::AgentHello {
+fn agent_hello() -> v1::AgentHello {
     v1::AgentHello {
-        protocol_version,
+        protocol_version: PROTOCOL_VERSION,
         build: "test".to_owned(),
         node_id: "n1".to_owned(),
         incarnation: 1,
         slots: 2,
         advertised_host: "127.0.0.1".to_owned(),
         allows_chaos: true,
-        cleans: true,
-        verifies_copies: true,
         ..Default::default()
     }
 }
@@ -123,10 +121,6 @@ async fn attach(address: &Endpoints, worker: &v1::WorkerRef) -> WorkerSession {
         pid: 1,
         data_address: format!("127.0.0.1:{}", 5000 + worker.worker_id),
         supports_shortcuts: true,
-        supports_encryption: true,
-        reports_stacks: false,
-        records_profiles: false,
-        saves_state: false,
         supports_spares: true,
     };
     let session = WorkerSession::open(address, hello, TIMEOUT).await.unwrap();
@@ -302,7 +296,7 @@ async fn report_all_work(workers: &[WorkerSession], attempt: v1::Attempt, genera
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_goes_from_submission_to_finish() {
     let (coordinator, address, _folder) = start().await;
-    let mut agent = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION), TIMEOUT)
+    let mut agent = AgentSession::open(&address, agent_hello(), TIMEOUT)
         .await
         .unwrap();
     let job = JobsClient::connect(&address, TIMEOUT)
@@ -351,7 +345,7 @@ async fn a_job_goes_from_submission_to_finish() {
 #[tokio::test(flavor = "multi_thread")]
 async fn crash_before_the_first_generation_fails_the_job_with_the_last_log_lines() {
     let (coordinator, address, _folder) = start().await;
-    let mut agent = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION), TIMEOUT)
+    let mut agent = AgentSession::open(&address, agent_hello(), TIMEOUT)
         .await
         .unwrap();
     let job = JobsClient::connect(&address, TIMEOUT)
@@ -414,7 +408,7 @@ fn exit_report(worker: &v1::WorkerRef) -> FromAgent {
 #[tokio::test(flavor = "multi_thread")]
 async fn crashed_member_is_replaced_and_the_others_continue() {
     let (coordinator, address, _folder) = start().await;
-    let mut agent = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION), TIMEOUT)
+    let mut agent = AgentSession::open(&address, agent_hello(), TIMEOUT)
         .await
         .unwrap();
     let jobs = JobsClient::connect(&address, TIMEOUT).await.unwrap();
@@ -484,7 +478,7 @@ async fn https_address_never_falls_back_to_plaintext() {
     let address = format!("https://{}", coordinator.address());
     let address: CoordinatorAddress = address.parse().unwrap();
     let endpoints = Endpoints::from(address).with_key(Some(cluster_key()));
-    let session = AgentSession::open(&endpoints, agent_hello(PROTOCOL_VERSION), TIMEOUT).await;
+    let session = AgentSession::open(&endpoints, agent_hello(), TIMEOUT).await;
     let error = session.unwrap_err().to_string();
     assert!(error.contains("TLS"), "{error}");
     coordinator.shutdown().await;
@@ -496,33 +490,31 @@ async fn peer_without_the_cluster_key_is_rejected() {
     keyed.access = Access::Keyed(cluster_key());
     let coordinator = Coordinator::start(keyed).await.unwrap();
     let without_key = Endpoints::from(CoordinatorAddress::from(coordinator.address()));
-    let error = AgentSession::open(&without_key, agent_hello(PROTOCOL_VERSION), TIMEOUT)
+    let error = AgentSession::open(&without_key, agent_hello(), TIMEOUT)
         .await
         .unwrap_err()
         .to_string();
     assert!(error.contains("--cluster-key FILE"), "{error}");
     let with_key = without_key.with_key(Some(cluster_key()));
-    AgentSession::open(&with_key, agent_hello(PROTOCOL_VERSION), TIMEOUT)
+    AgentSession::open(&with_key, agent_hello(), TIMEOUT)
         .await
         .unwrap();
     coordinator.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_of_another_protocol_is_refused_with_both_versions() {
-    let (coordinator, address, _folder) = start().await;
-    let error = AgentSession::open(&address, agent_hello(PROTOCOL_VERSION + 1), TIMEOUT)
+async fn client_of_an_earlier_protocol_is_refused_with_the_cure() {
+    let (coordinator, _, _folder) = start().await;
+    let address = format!("http://{}", coordinator.address());
+    let mut jobs = v1::jobs_client::JobsClient::connect(address).await.unwrap();
+    let refusal = jobs
+        .submit(submission(1, SPEC.to_owned()))
         .await
-        .unwrap_err()
-        .to_string();
-    let versions = [
-        format!("protocol {}", PROTOCOL_VERSION + 1),
-        format!("speaks {PROTOCOL_VERSION}"),
-    ];
-    assert!(
-        versions.iter().all(|version| error.contains(version)),
-        "{error}"
-    );
+        .unwrap_err();
+    let own = format!("(protocol {PROTOCOL_VERSION})");
+    for part in ["(protocol 2 or lower)", &own, "docs/how-to/upgrade.md"] {
+        assert!(refusal.message().contains(part), "{refusal}");
+    }
     coordinator.shutdown().await;
 }
 
@@ -543,13 +535,12 @@ async fn annotations_lists_and_specs_work_over_grpc() {
     let hello = v1::AgentHello {
         labels: [("rack".to_owned(), "r1".to_owned())].into(),
         worker_memory_bytes: Some(1 << 30),
-        ..agent_hello(PROTOCOL_VERSION)
+        ..agent_hello()
     };
     let _agent = AgentSession::open(&address, hello, TIMEOUT).await.unwrap();
-    let mut jobs =
-        v1::jobs_client::JobsClient::connect(format!("http://{}", coordinator.address()))
-            .await
-            .unwrap();
+    let endpoint = tonic::transport::Endpoint::new(format!("http://{}", coordinator.address()));
+    let channel = endpoint.unwrap().connect().await.unwrap();
+    let mut jobs = v1::jobs_client::JobsClient::new(convoy_client::Connection::new(channel, None));
     let job_id = jobs
         .submit(submission(1, SPEC.to_owned()))
         .await

@@ -2,8 +2,8 @@
 
 use convoy_client::{AgentSession, Endpoints, JobsClient};
 use convoy_common::ids::JobId;
+use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report as FromAgent;
-use convoy_proto::{PROTOCOL_VERSION, v1};
 
 use super::{SPEC, TIMEOUT, agent_hello, start, wait_for_workers};
 
@@ -11,7 +11,7 @@ pub(super) async fn connect_agent(address: &Endpoints, node: &str, slots: u32) -
     let hello = v1::AgentHello {
         node_id: node.to_owned(),
         slots,
-        ..agent_hello(PROTOCOL_VERSION)
+        ..agent_hello()
     };
     AgentSession::open(address, hello, TIMEOUT).await.unwrap()
 }

@@ -4,18 +4,15 @@ use std::fs;
 
 use convoy_access::tls::{Authority, Credentials, Identity, generate_key};
 use convoy_client::{
-    AccountsClient, AgentSide, Caller, ClientError, JobsClient, Link, LinkEvent, WorkerSide,
+    AccountsClient, AgentSession, AgentSide, Caller, ClientError, JobsClient, Link, LinkEvent,
+    WorkerSide,
 };
 use convoy_common::accounts::HostRole;
-use convoy_proto::v1::agent_report::Report;
-use convoy_proto::v1::agents_client::AgentsClient;
 use convoy_proto::{PROTOCOL_VERSION, v1};
-use futures::{StreamExt, stream};
 use tokio::time::{Duration, interval, timeout};
-use tokio_stream::wrappers::IntervalStream;
 
 use super::credentials::{assert_contains, next_assignment, open_agent, submit};
-use super::secured::{HOUR_S, SecuredCluster, first_error};
+use super::secured::{HOUR_S, SecuredCluster};
 use super::{TIMEOUT, agent_hello};
 
 async fn advance(caller: Caller, may_begin: bool) -> Result<v1::RotateAuthorityReply, ClientError> {
@@ -140,11 +137,7 @@ async fn connections_are_closed_at_the_end_and_a_starting_job_carries_on() {
     let job = submit(&cluster, &admin).await;
     let assigned = next_assignment(&mut first_session).await;
     drop(first_session);
-    let _agent = Link::<AgentSide>::start(
-        cluster.endpoints(&node),
-        agent_hello(PROTOCOL_VERSION),
-        TIMEOUT,
-    );
+    let _agent = Link::<AgentSide>::start(cluster.endpoints(&node), agent_hello(), TIMEOUT);
     let hello = v1::WorkerHello {
         protocol_version: PROTOCOL_VERSION,
         worker: assigned.worker,
@@ -219,25 +212,16 @@ async fn rotation_is_refused_without_tls_or_with_a_cluster_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn first_step_waits_for_an_older_agent_and_replaces_a_new_key_that_was_lost() {
+async fn first_step_replaces_a_new_key_that_was_lost() {
     let cluster = SecuredCluster::start(false).await;
     let admin = cluster.user("ann", "admin").await;
     let joining = cluster.join_token(HostRole::Coordinator, HOUR_S).await;
-    let report = |report| v1::AgentReport {
-        report: Some(report),
-    };
-    let heartbeats = IntervalStream::new(interval(Duration::from_millis(100)))
-        .map(move |_| report(Report::Heartbeat(v1::Heartbeat::default())));
-    let hello = stream::iter([report(Report::Hello(agent_hello(PROTOCOL_VERSION)))]);
-    let mut agents = AgentsClient::new(cluster.connect(&cluster.node("n1")).await);
-    let session = agents.session(hello.chain(heartbeats)).await.unwrap();
-    let reason = first_error(async || match advance(cluster.caller(&admin), true).await {
-        Ok(reply) if !reply.waits_for.concat().contains("older") => Ok(()),
-        Ok(reply) => Err(reply.waits_for.concat()),
-        Err(error) => Err(error.to_string()),
-    });
-    assert_contains(reason.await, "node n1 runs an older build");
-    drop((session, agents));
+    let node = cluster.endpoints(&cluster.node("n1"));
+    drop(
+        AgentSession::open(&node, agent_hello(), TIMEOUT)
+            .await
+            .unwrap(),
+    );
 
     advance(cluster.caller(&admin), true).await.unwrap();
     let joined = AccountsClient::new(cluster.caller(&joining))

@@ -1,4 +1,4 @@
-//! Tests that large jobs are refused, or else break no message to an agent.
+//! Tests that large jobs are refused, and that an agent's session outlives an invalid report.
 
 use convoy_client::JobsClient;
 use convoy_proto::v1;
@@ -6,7 +6,7 @@ use convoy_proto::v1::agent_report::Report as FromAgent;
 use tokio::time::timeout;
 
 use super::queue::connect_agent;
-use super::{SPEC, TIMEOUT, start, wait_for_workers};
+use super::{SPEC, TIMEOUT, start};
 
 /// A valid spec of about this size, for up to eight workers.
 fn spec_of(kilobytes: usize) -> String {
@@ -29,20 +29,6 @@ async fn spec_that_the_cli_finds_too_long_is_refused() {
         let error = jobs.submit(spec_of(kilobytes), workers).await.unwrap_err();
         assert!(error.to_string().contains("spec is too long"), "{error}");
     }
-    coordinator.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn released_agent_gets_its_other_jobs_while_large_ones_wait() {
-    let (coordinator, address, _folder) = start().await;
-    let mut agent = connect_agent(&address, "n1", 8).await;
-    let jobs = JobsClient::connect(&address, TIMEOUT).await.unwrap();
-    for _ in 0..5 {
-        jobs.submit(spec_of(900), 1).await.unwrap();
-    }
-    let small = jobs.submit(SPEC.to_owned(), 1).await.unwrap();
-    let workers = wait_for_workers(&mut agent, 1).await;
-    assert_eq!(workers[0].job_id, small.as_str());
     coordinator.shutdown().await;
 }
 

@@ -171,6 +171,6 @@ fn single_coordinator() -> Coordinator<SimulatedDisk> {
     };
     let disk = Arc::new(SimulatedDisk::new(1));
     let (replica, start) = Replica::create(disk, config, &[id]).expect("the disk is empty");
-    let leader = Coordinator::new(replica, &start, ClusterVersion::NEWEST, Timings::default());
+    let leader = Coordinator::new(replica, &start, Timings::default());
     leader.expect("there is no snapshot")
 }

@@ -8,7 +8,6 @@ use convoy_coordinator::Timings;
 use convoy_coordinator::simulation::Coordinator;
 use convoy_journal::{JournalLimits, SimulatedDisk};
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 
 const ID: ReplicaId = ReplicaId(1);
 const SEGMENT_BYTES: u64 = 512 << 10;
@@ -41,12 +40,7 @@ impl OnlyCoordinator {
         };
         self.is_created = true;
         let (replica, startup) = opened.unwrap();
-        let process = Coordinator::new(
-            replica,
-            &startup,
-            ClusterVersion::NEWEST,
-            Timings::default(),
-        );
+        let process = Coordinator::new(replica, &startup, Timings::default());
         self.process = Some(process.unwrap());
         // The replica learns the membership in its first round, and becomes leader in the next.
         self.settle(now_ms);

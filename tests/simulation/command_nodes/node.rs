@@ -120,7 +120,6 @@ impl Node {
 impl Agent {
     fn report_inputs(&mut self) {
         let report = InputReport {
-            copies_job_files: true,
             copied: self.copied.clone(),
             ..InputReport::default()
         };
@@ -262,10 +261,10 @@ impl Simulation {
         }
         let agent = self.nodes[node].agent();
         let mut actions = Vec::new();
-        if let Directive::Welcome(welcome) = directive {
+        if let Directive::Welcome(_) = directive {
             agent.is_welcome = true;
             agent.drain.session_opened();
-            agent.drain.on_welcome(welcome.lets_go);
+            agent.drain.on_welcome();
             agent.report_leaving();
             agent.report_inputs();
             actions = agent.roster.session_opened();

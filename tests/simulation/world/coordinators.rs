@@ -116,8 +116,6 @@ pub(crate) enum CoordinatorFault {
     Pause,
     /// Moves a coordinator's clock forward.
     JumpClock,
-    /// Upgrades the next coordinator to the new build.
-    Upgrade,
     StopFaults,
 }
 

@@ -132,7 +132,7 @@ pub(crate) struct Plan {
     pub(crate) replaced_disks: u64,
     /// A node whose agent exits may return as a machine with different numerics.
     pub(crate) has_mixed_hardware: bool,
-    /// If `None`, agents have no input store, as in earlier releases.
+    /// If `None`, agents have no input store.
     pub(crate) inputs: Option<InputsPlan>,
     pub(crate) data_shards: u32,
     /// Size of the training split.
@@ -193,10 +193,6 @@ impl Plan {
         let faults = FAULTS.into_iter().filter(|_| random.chance(350));
         let faults = faults.map(Some).collect();
         let coordinators = CoordinatorsPlan::generate_for_job(&mut Random::new(seed ^ 0x006c_6f67));
-        // Old cluster versions support only shared folders, and late joins or upgrades hold the
-        // version back.
-        let may_have_own_disks =
-            coordinators.upgrade_every_us.is_none() && coordinators.members_every_us.is_none();
         Self {
             seed,
             mutation: None,
@@ -209,8 +205,7 @@ impl Plan {
             old_node: None,
             nodes,
             slots: slots as u32,
-            has_own_disks: may_have_own_disks
-                && Random::new(seed ^ 0x6469_736b).chance(OWN_DISKS_PERMILLE),
+            has_own_disks: Random::new(seed ^ 0x6469_736b).chance(OWN_DISKS_PERMILLE),
             replaced_disks: 0,
             has_mixed_hardware: false,
             inputs: None,
@@ -324,8 +319,6 @@ impl Plan {
             true => Self::with_resizes(seed),
             false => Self::generate(seed),
         };
-        // Upgrades and membership changes keep the cluster version too low for spares.
-        plan.coordinators.upgrade_every_us = None;
         plan.coordinators.members_every_us = None;
         plan.workers += random.below(3) as u32;
         plan.spares = random.between(1, 2) as u32;
@@ -398,8 +391,6 @@ impl Plan {
     pub(crate) fn with_hanging_step(seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x6861_6e67);
         let mut plan = Self::generate(seed);
-        // Upgrades and membership changes keep the cluster version too low to replace workers.
-        plan.coordinators.upgrade_every_us = None;
         plan.coordinators.members_every_us = None;
         // A further hang could fail a job that must finish.
         plan.faults.retain(|fault| *fault != Some(Fault::Hang));
@@ -446,7 +437,6 @@ impl Plan {
     /// Nodes get empty disks while the job trains, while it is preempted, and after it ends.
     pub(crate) fn with_replaced_disks(seed: u64) -> Self {
         let mut plan = Self::with_resizes(seed);
-        plan.coordinators.upgrade_every_us = None;
         plan.coordinators.members_every_us = None;
         plan.has_own_disks = true;
         plan.nodes += 1;
@@ -462,8 +452,6 @@ impl Plan {
     pub(crate) fn with_transfers(seed: u64) -> Self {
         let mut plan = Self::generate(seed);
         let mut random = Random::new(seed ^ 0x696e_7075);
-        // Upgrades and membership changes keep the cluster version too low for pinned inputs.
-        plan.coordinators.upgrade_every_us = None;
         plan.coordinators.members_every_us = None;
         plan.nodes += 1;
         let extra_faults = [Fault::KillAgent, Fault::ShutDownAgent, Fault::ReplaceLeader];

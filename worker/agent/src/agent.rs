@@ -103,7 +103,6 @@ struct Agent {
     node_health: NodeHealth,
     /// The health check command that the admin has configured, if any.
     health_check: Option<String>,
-    leader_restarts_workers: bool,
     /// When the last session ended. It is cleared when a leader again sends the list of this node's
     /// workers.
     leader_lost_at: Option<Instant>,
@@ -167,7 +166,6 @@ pub(crate) async fn run(
         input_state: InputState::start(inputs, events.clone()),
         node_health,
         health_check,
-        leader_restarts_workers: false,
         leader_lost_at: None,
         withheld,
         hello: link.hello(),
@@ -281,7 +279,6 @@ impl Agent {
                 tracing::info!(%coordinator, "session opened");
                 self.reporter = Some(reporter);
                 self.drain.session_opened();
-                self.input_state.leader_accepts_reports = false;
                 self.input_state.inputs.on_session_opened();
                 self.shared_status
                     .update(|status| status.session_error = None);

@@ -49,7 +49,6 @@ pub(crate) fn clean(context: &WorkerContext, directive: &v1::Clean) -> Report {
 fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1::CleanNodeReply> {
     let options = directive.options.clone().unwrap_or_default();
     let mut reply = v1::CleanNodeReply {
-        includes_output_files: options.output_files,
         ..v1::CleanNodeReply::default()
     };
     // A directive without jobs either frees uploads, or asks for a page of idle jobs' ids.
@@ -127,9 +126,6 @@ fn clean_job(
             Err(error) => files.errors.push(error_text(&error)),
         }
     }
-    if !options.counts_kept_outputs {
-        turn_kept_outputs_into_notes(&mut files);
-    }
     files
 }
 
@@ -142,18 +138,6 @@ fn is_unfinished(plan: &CleanupPlan) -> bool {
     let groups = convoy_cleanup::clean(&keeping_models, true).groups;
     let has = |kind| groups.iter().any(|group| group.kind() == kind);
     has(v1::FileKind::Checkpoints) && !has(v1::FileKind::Model)
-}
-
-/// For older clients, which take every kept group of files for a model.
-fn turn_kept_outputs_into_notes(files: &mut v1::JobFiles) {
-    let is_kept_output =
-        |group: &mut v1::FileGroup| group.is_kept && group.kind() == v1::FileKind::Outputs;
-    for group in files.groups.extract_if(.., is_kept_output) {
-        files.notes.push(format!(
-            "kept the output files in {}; `convoy rm --files` deletes them",
-            group.folder
-        ));
-    }
 }
 
 /// Frees the inputs that no known job uses and that have been idle for `min_idle`. Complete inputs

@@ -18,7 +18,7 @@ mod serving;
 mod staging;
 mod streaming;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
@@ -55,7 +55,7 @@ pub(crate) struct Inputs {
     node: NodeId,
     /// The address at which peers can fetch inputs. Set once the agent listens.
     address: Mutex<String>,
-    orders: watch::Sender<Orders>,
+    orders: watch::Sender<Option<InputOrders>>,
     /// The jobs whose inputs are being staged.
     jobs: Mutex<BTreeMap<JobId, Weak<StagingTask>>>,
     /// Claims that keep uploads from being evicted until a job pins them, each with when it was
@@ -69,15 +69,6 @@ pub(crate) struct Inputs {
     locks: InputLocks,
     /// Notified when the report to the leader is out of date.
     changed: Notify,
-}
-
-#[derive(Clone, Debug)]
-enum Orders {
-    /// No leader has sent orders yet.
-    Pending,
-    /// The leader is an older build that does not support inputs.
-    Unsupported,
-    Received(InputOrders),
 }
 
 /// The staging of one job's inputs. It is cancelled when the last waiter drops it.
@@ -120,7 +111,7 @@ impl Inputs {
             context,
             node,
             address: Mutex::default(),
-            orders: watch::Sender::new(Orders::Pending),
+            orders: watch::Sender::new(None),
             jobs: Mutex::default(),
             leases: Mutex::default(),
             networks: Mutex::default(),
@@ -142,15 +133,7 @@ impl Inputs {
 
     /// Discards the previous orders, which may come from a lost cluster with the same job ids.
     pub(crate) fn on_session_opened(&self) {
-        self.orders.send_replace(Orders::Pending);
-    }
-
-    /// Handles the leader's welcome, which states whether it will send input orders.
-    pub(crate) fn on_welcome(&self, leader_sends_orders: bool) {
-        if !leader_sends_orders {
-            self.store().set_pinned(BTreeSet::new());
-            self.orders.send_replace(Orders::Unsupported);
-        }
+        self.orders.send_replace(None);
     }
 
     pub(crate) fn apply_orders(self: &Arc<Self>, orders: InputOrders) {
@@ -158,7 +141,7 @@ impl Inputs {
         // A pinned input is protected from eviction, so its lease is no longer needed.
         locked(&self.leases).retain(|id, _| !orders.pinned.contains(id));
         self.set_repair(orders.repair.clone());
-        self.orders.send_replace(Orders::Received(orders));
+        self.orders.send_replace(Some(orders));
         self.changed.notify_one();
     }
 
@@ -196,7 +179,7 @@ impl Inputs {
             .and_then(RepairTask::cost);
         let store = self.store().clone();
         let mut held = run_on_thread(move || store.complete_inputs()).await;
-        if let Orders::Received(orders) = &*self.orders.borrow() {
+        if let Some(orders) = &*self.orders.borrow() {
             // Put pinned inputs first, since the report is truncated.
             held.sort_by_key(|id| !orders.pinned.contains(id));
         }
@@ -204,7 +187,6 @@ impl Inputs {
             held: held.into_iter().take(MAX_REPORTED_INPUTS).collect(),
             staging,
             failed,
-            copies_job_files: true,
             copied,
             copy_cost,
         }
@@ -242,11 +224,7 @@ impl Inputs {
         job: &JobId,
         predicate: impl Fn(&JobInputOrder) -> bool,
     ) -> JobInputOrder {
-        let order = |orders: &Orders| match orders {
-            Orders::Pending => None,
-            Orders::Unsupported => Some(JobInputOrder::default()),
-            Orders::Received(orders) => orders.jobs.get(job).cloned(),
-        };
+        let order = |orders: &Option<InputOrders>| orders.as_ref()?.jobs.get(job).cloned();
         let mut orders = self.orders.subscribe();
         let result = orders
             .wait_for(|orders| order(orders).as_ref().is_some_and(&predicate))

@@ -170,14 +170,6 @@ fn hello(config: &AgentConfig, context: &WorkerContext, advertised: IpAddr) -> v
         labels,
         worker_memory_bytes: config.worker_memory_limit_mib.map(|mib| mib << 20),
         allows_chaos: config.allow_chaos,
-        // Capabilities that older agents lack.
-        accepts_large_messages: true,
-        detects_hangs: true,
-        cleans: true,
-        verifies_copies: true,
-        cancels_uploads: true,
-        restores_files: true,
-        deletes_abandoned_slices: true,
         // Set once the agent listens.
         copies_address: String::new(),
         withheld: None,

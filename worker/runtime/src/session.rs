@@ -154,10 +154,6 @@ fn hello(args: &WorkerConfig, data_address: SocketAddr) -> v1::WorkerHello {
         // supports spares only if its spec asks for them.
         supports_spares: args.spec.python.is_none() || args.spec.elastic.spares > 0,
         supports_shortcuts: true,
-        supports_encryption: true,
-        reports_stacks: true,
-        records_profiles: true,
-        saves_state: true,
     }
 }
 

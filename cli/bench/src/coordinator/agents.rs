@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use convoy_access::grpc::AuthenticatedChannel;
 use convoy_client::{JobsClient, random_u64};
 use convoy_output::eprint_line;
 use convoy_proto::v1::agent_directive::Directive;
@@ -138,7 +139,7 @@ async fn attach(
     let outgoing = stream::unfold(outgoing, |mut outgoing| async {
         Some((outgoing.recv().await?, outgoing))
     });
-    let mut agents = AgentsClient::new(channel);
+    let mut agents = AgentsClient::new(AuthenticatedChannel::new(channel, None));
     let mut directives = agents.session(outgoing).await?.into_inner();
     let first = directives.message().await?;
     let first = first.and_then(|first| first.directive);

@@ -79,7 +79,6 @@ pub(super) async fn remove(
                 models: options.models,
                 forgotten_idle_s: options.forgotten.then_some(min_idle.as_secs()),
                 output_files: options.files,
-                counts_kept_outputs: true,
                 keeps_unfinished: !options.unfinished,
                 ..v1::CleanOptions::default()
             },
@@ -295,11 +294,6 @@ impl NodeCleanup<'_> {
             for files in &cleaned {
                 report.add(Some(&self.node), files);
             }
-            ensure!(
-                reply.includes_output_files || !self.options.output_files,
-                "--files needs a newer version of Convoy on this node or on the coordinators; \
-                 upgrade them"
-            );
             self.pending.drain(..cleaned.len());
         }
         Ok(())

@@ -12,6 +12,7 @@ use http::{HeaderValue, Request, Response};
 use tonic::{Code, Status};
 use tower_service::Service;
 
+use super::protocol;
 use super::token::{self, CallProof};
 use super::{AUTH_HEADER, AUTHORITY_HEADER, FORWARD_HEADER, PROOF_HEADER};
 use crate::bearer::{Fingerprint, Token};
@@ -83,6 +84,7 @@ impl<S> AuthenticatedChannel<S> {
     }
 
     fn prepare_request<B>(&self, mut request: Request<B>) -> Request<B> {
+        protocol::announce(request.headers_mut());
         if let Some(value) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, value.clone());
         }
@@ -129,7 +131,7 @@ where
                 if let Some((token, fingerprint)) = token.zip(announced_authority(&response)) {
                     token.pin(fingerprint);
                 }
-                Ok(response)
+                Ok(protocol::check_response(response))
             });
         };
         let proof = match attach_proof(&key, &mut request) {
@@ -137,7 +139,10 @@ where
             Err(status) => return Box::pin(async move { Ok(status.into_http()) }),
         };
         let response = self.inner.call(self.prepare_request(request));
-        Box::pin(async move { Ok(verify_response(&key, proof, response.await?)) })
+        Box::pin(async move {
+            let response = verify_response(&key, proof, response.await?);
+            Ok(protocol::check_response(response))
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use convoy_common::accounts::Role;
 use convoy_common::confinement::Confined;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Version};
 use tokio::sync::watch;
@@ -17,6 +17,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::interruptible::{InterruptMode, interruptible};
+use super::protocol;
 use super::token::{self, KeyProofError};
 use super::{AUTH_HEADER, AUTHORITY_HEADER, PROOF_HEADER};
 use crate::gate::{AccessDenied, Gate, Principal, method_policy};
@@ -96,7 +97,14 @@ where
             }
             parts.extensions.insert(principal.clone());
             let body = gate.until_revoked(&principal, body, InterruptMode::Error);
-            let mut response = inner.call(Request::from_parts(parts, body)).await?;
+            let mut response = match protocol::check_request(parts.uri.path(), &parts.headers) {
+                Ok(()) => inner
+                    .call(Request::from_parts(parts, body))
+                    .await?
+                    .map(Body::new),
+                Err(status) => status.into_http(),
+            };
+            protocol::announce(response.headers_mut());
             if let Some(proof) = proof {
                 response.headers_mut().insert(PROOF_HEADER, proof);
             }
@@ -104,9 +112,7 @@ where
             if let Some(authority) = principal.actor().and_then(|_| rotated_authority(&gate)) {
                 response.headers_mut().insert(AUTHORITY_HEADER, authority);
             }
-            Ok(response.map(|body| {
-                gate.until_revoked(&principal, Body::new(body), InterruptMode::Trailers)
-            }))
+            Ok(response.map(|body| gate.until_revoked(&principal, body, InterruptMode::Trailers)))
         })
     }
 }
@@ -194,10 +200,7 @@ async fn admit(
 /// HTTP/1, and they send this content type only after a CORS preflight (Fetch standard,
 /// "CORS-safelisted request-header").
 fn is_grpc(request: &Parts) -> bool {
-    let content_type = request.headers.get(CONTENT_TYPE);
-    let is_grpc_type = content_type
-        .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"));
-    is_grpc_type && request.version == Version::HTTP_2
+    super::has_grpc_content_type(&request.headers) && request.version == Version::HTTP_2
 }
 
 /// Callers without a well-formed proof could flood the log, so they get debug level. A wrong key or

@@ -1,12 +1,10 @@
 //! The diagnostics of failed calls: those that come with a status, and the client's own.
 
-use convoy_access::grpc::{ADVICE_HEADER, DIAGNOSTIC_HEADER};
+use convoy_access::grpc::{ADVICE_HEADER, DIAGNOSTIC_HEADER, is_protocol_mismatch};
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_common::released_text;
 use convoy_proto::v1;
 use prost::Message;
 use tonic::Status;
-use tonic::metadata::MetadataValue;
 
 use super::{
     ClientError, MAY_HAVE_RUN, START_ADVICE, UnreachableError, earlier_attempt_note, refusal,
@@ -93,7 +91,11 @@ pub(super) fn from_status(status: &Status) -> Option<Diagnostic> {
     let message = status.message();
     let headline = message.strip_suffix(advice).unwrap_or(message);
     let headline = headline.trim_end_matches([':', ';', ' ']);
-    Some(Diagnostic::error(Code::ACCESS_DENIED, headline).hint(advice))
+    let code = match is_protocol_mismatch(status) {
+        true => Code::OLD_VERSION,
+        false => Code::ACCESS_DENIED,
+    };
+    Some(Diagnostic::error(code, headline).hint(advice))
 }
 
 /// The code for a status without a diagnostic.
@@ -103,49 +105,9 @@ fn code_for(code: tonic::Code) -> Code {
         tonic::Code::Unauthenticated | tonic::Code::PermissionDenied
     ) {
         Code::ACCESS_DENIED
-    } else if code == tonic::Code::Unimplemented {
-        Code::OLD_VERSION
     } else {
         Code::OTHER
     }
-}
-
-/// Replaces the empty status with which an older coordinator answers a method that it lacks.
-pub(crate) fn explain_unimplemented(status: Status, problem: &str, hint: &str) -> Status {
-    if status.code() != tonic::Code::Unimplemented {
-        return status;
-    }
-    let diagnostic = Diagnostic::error(Code::OLD_VERSION, problem).hint(hint);
-    status_with(status.code(), &diagnostic)
-}
-
-/// Replaces the parser's error with which an older coordinator refuses a spec that has a newer key.
-pub(crate) fn explain_unknown_key(status: Status) -> Status {
-    let Some(key) = released_text::unknown_spec_key(status.message()) else {
-        return status;
-    };
-    let problem = format!("it runs an older version, which doesn't know the spec's key `{key}`");
-    let diagnostic = Diagnostic::error(Code::OLD_VERSION, problem)
-        .hint("upgrade the coordinators and the nodes")
-        .hint(format!("or remove `{key}` from the spec"));
-    status_with(status.code(), &diagnostic)
-}
-
-fn status_with(code: tonic::Code, diagnostic: &Diagnostic) -> Status {
-    let encoded = convoy_wire::diagnostic::diagnostic(diagnostic).encode_to_vec();
-    let mut status = Status::new(code, diagnostic.to_string());
-    let value = MetadataValue::from_bytes(&encoded);
-    status.metadata_mut().insert_bin(DIAGNOSTIC_HEADER, value);
-    status
-}
-
-/// Like [`explain_unimplemented`], without naming the feature.
-pub(crate) fn explain_older_build(status: Status) -> Status {
-    explain_unimplemented(
-        status,
-        "the coordinators run an older version",
-        "upgrade them",
-    )
 }
 
 #[cfg(test)]
@@ -180,25 +142,6 @@ mod tests {
     }
 
     #[test]
-    fn diagnostic_of_a_status_keeps_its_code_and_hint() {
-        let status = explain_unimplemented(Status::unimplemented(""), "too old", "upgrade");
-        assert_eq!(status.message(), "too old; upgrade");
-        let expected = refused(Code::OLD_VERSION, "too old").hint("upgrade");
-        assert_eq!(diagnose(&status), expected);
-    }
-
-    #[test]
-    fn key_that_an_older_coordinator_does_not_know_is_named_with_a_cure() {
-        let text = "job spec as JSON: unknown field `edition`, expected one of `script`, `project`";
-        let status = explain_unknown_key(Status::invalid_argument(text));
-        let reason = "it runs an older version, which doesn't know the spec's key `edition`";
-        let expected = refused(Code::OLD_VERSION, reason)
-            .hint("upgrade the coordinators and the nodes")
-            .hint("or remove `edition` from the spec");
-        assert_eq!(diagnose(&status), expected);
-    }
-
-    #[test]
     fn advice_of_a_denial_becomes_the_hint() {
         let reason = "the token was sent without TLS, so others may have read it";
         let expected = refused(Code::ACCESS_DENIED, reason).hint("use https://");
@@ -206,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn message_of_a_released_coordinator_is_kept_whole() {
+    fn message_without_a_diagnostic_is_kept_whole() {
         let message = "not yours: ask an admin";
         let status = Status::permission_denied(message);
         assert_eq!(diagnose(&status), refused(Code::ACCESS_DENIED, message));

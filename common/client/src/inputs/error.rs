@@ -36,11 +36,6 @@ impl From<Status> for TransferError {
             Self::Busy
         } else if code == Code::ResourceExhausted {
             Self::NoSpace(message)
-        } else if code == Code::Unimplemented {
-            Self::Rejected(
-                "the node's agent is too old to receive files; upgrade Convoy on that node"
-                    .to_owned(),
-            )
         } else if [
             Code::FailedPrecondition,
             Code::InvalidArgument,

@@ -471,7 +471,6 @@ pub(super) fn leaving(reason: &str) -> Report {
 pub(super) fn welcome(term: u64) -> Directive {
     Directive::Welcome(v1::Welcome {
         coordinators: Vec::new(),
-        orders_inputs: false,
         slowdown: 1,
         term,
         ..Default::default()

@@ -95,18 +95,13 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
             withheld: hello.withheld.and_then(withheld),
             // Set by the session from the caller's credentials.
             has_certificate: false,
-            accepts_large_messages: hello.accepts_large_messages,
+            accepts_large_messages: false,
             newest_edition: 0,
-            detects_hangs: hello.detects_hangs,
+            detects_hangs: false,
         },
         allows_chaos: hello.allows_chaos,
         epoch: hello.epoch.map(ClusterEpoch),
-        supports_cleanup: hello.cleans,
-        verifies_copies: hello.verifies_copies,
-        cancels_uploads: hello.cancels_uploads,
-        restores_files: hello.restores_files,
         command_exits: super::exits::parse_command_exits(hello.command_exits)?,
-        deletes_abandoned_slices: hello.deletes_abandoned_slices,
     })
 }
 
@@ -164,22 +159,16 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
     Ok(WorkerHello {
         // Set by the session from the caller's credentials.
         token_node: None,
-        protocol_version: hello.protocol_version,
         build: hello.build,
         worker: common_wire::parse_worker_ref(hello.worker.as_ref())?,
         pid: hello.pid,
         data_address: hello.data_address,
         supports_shortcuts: hello.supports_shortcuts,
         supports_spares: hello.supports_spares,
-        supports_encryption: hello.supports_encryption,
-        reports_stacks: hello.reports_stacks,
-        records_profiles: hello.records_profiles,
-        saves_state: hello.saves_state,
     })
 }
 
-/// Parses a heartbeat. Newer kinds of report are sent as optional fields of a heartbeat, because
-/// older coordinators would reject them as separate messages.
+/// Parses a heartbeat, whose optional fields are reports of their own.
 fn worker_heartbeat(heartbeat: v1::Heartbeat) -> WorkerReport {
     if let Some(step) = heartbeat.not_finite {
         let step = common_wire::not_finite::parse_not_finite_step(*step);

@@ -34,10 +34,8 @@ pub(in crate::api) fn agent_directive(directive: AgentDirective) -> v1::AgentDir
             term,
             members,
             slowdown,
-            restarts_workers,
         } => ToAgent::Welcome(v1::Welcome {
             slowdown,
-            restarts_workers,
             ..agent_welcome(term, &members)
         }),
         AgentDirective::Desired {
@@ -92,10 +90,6 @@ fn agent_welcome(term: u64, members: &[String]) -> v1::Welcome {
     v1::Welcome {
         coordinators: members.to_vec(),
         term,
-        // These flags tell the agent that this leader, unlike older releases, sends `may_go` and
-        // orders for staging inputs.
-        lets_go: true,
-        orders_inputs: true,
         ..Default::default()
     }
 }

@@ -139,7 +139,6 @@ pub(super) async fn submit(
         workers,
         request,
     });
-    api.await_first_version().await?;
     let job = api
         .call_leader(|reply| Event::client(WriteRequest::Submit { submission, reply }))
         .await?;

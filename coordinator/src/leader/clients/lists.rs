@@ -10,7 +10,6 @@ use convoy_state_machine::history::JobLedger;
 use convoy_state_machine::job::{Job, PhaseName};
 use convoy_state_machine::limits::MAX_SUMMARY_WARNINGS;
 use convoy_state_machine::node::Node;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::view::{JobSummary, NodeView, job_summary, node_view};
 
 use crate::command_log::Log;
@@ -174,13 +173,12 @@ impl<L: Log> Leader<L> {
             .node_copy_warning(id)
             .into_iter()
             .chain(straggler_warnings);
-        let pins_uploads = self.cluster.version() >= ClusterVersion::PINNED_INPUTS;
         ListedNode {
             view,
             warnings: warnings.take(MAX_SUMMARY_WARNINGS).collect(),
             drain_waits_for,
             would_lose,
-            accepts_uploads: pins_uploads && self.inputs.has_store(id),
+            accepts_uploads: self.inputs.has_store(id),
             silent_ms,
             load: session.and_then(|session| session.load.clone()),
         }

@@ -62,10 +62,6 @@ pub(super) enum ReadTarget {
     Outputs { job: JobId },
 }
 
-/// The error with which an older agent, which can only read logs, responds to any other read.
-/// Do not reword: it must match what those releases send.
-const OLD_AGENT_ERROR: &str = "malformed message: no worker";
-
 impl ReadTarget {
     fn not_sent_error(
         self,
@@ -107,37 +103,21 @@ impl ReadTarget {
     }
 
     /// The error for a file that couldn't be read.
-    pub(super) fn read_error(self, node: NodeId, mut reason: String) -> LeaderError {
+    pub(super) fn read_error(self, node: NodeId, reason: String) -> LeaderError {
         match self {
-            Self::Losses { job } => {
-                if reason == OLD_AGENT_ERROR {
-                    "its agent runs an older build; upgrade it".clone_into(&mut reason);
-                }
-                LeaderError::NoLosses { node, job, reason }
-            }
-            Self::Outputs { job } => {
-                if reason == OLD_AGENT_ERROR {
-                    "its agent runs an older build; upgrade it".clone_into(&mut reason);
-                }
-                LeaderError::NoOutputs { node, job, reason }
-            }
+            Self::Losses { job } => LeaderError::NoLosses { node, job, reason },
+            Self::Outputs { job } => LeaderError::NoOutputs { node, job, reason },
             Self::Log { worker, .. } => LeaderError::NoLog {
                 node,
                 worker,
                 reason,
             },
-            Self::Slice { job, step } => {
-                if reason == OLD_AGENT_ERROR {
-                    reason =
-                        "its agent runs an older build, which can't read checkpoints".to_owned();
-                }
-                LeaderError::NoSlice {
-                    node,
-                    job,
-                    step,
-                    reason,
-                }
-            }
+            Self::Slice { job, step } => LeaderError::NoSlice {
+                node,
+                job,
+                step,
+                reason,
+            },
         }
     }
 

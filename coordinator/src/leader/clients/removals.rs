@@ -44,7 +44,6 @@ pub(crate) struct CleanOptions {
     pub(crate) list_after: String,
     pub(crate) uploads_idle_s: Option<u64>,
     pub(crate) output_files: bool,
-    pub(crate) counts_kept_outputs: bool,
     pub(crate) keeps_unfinished: bool,
 }
 
@@ -150,14 +149,11 @@ impl Cleanups {
 fn check_node(node: &NodeId, cluster: &Cluster, sessions: &Sessions) -> Result<(), LeaderError> {
     let unknown = || LeaderError::State(Rejection::UnknownNode { node: node.clone() });
     let record = cluster.node(node).ok_or_else(unknown)?;
-    let reason = match sessions.agent(node) {
-        Some(agent) if !agent.supports_cleanup => {
-            "its agent is too old to delete jobs' files: upgrade it".to_owned()
-        }
-        None if !record.is_alive() => format!("it is down ({})", unreachable_reason(node, cluster)),
-        // If the node isn't lost, its agent will reconnect shortly.
-        Some(_) | None => return Ok(()),
-    };
+    // If the node isn't lost, its agent will reconnect shortly.
+    if record.is_alive() || sessions.agent(node).is_some() {
+        return Ok(());
+    }
+    let reason = format!("it is down ({})", unreachable_reason(node, cluster));
     Err(LeaderError::CleanupFailed(reason))
 }
 

@@ -38,7 +38,7 @@ impl Coordinators {
                 // A retry of a request that has already succeeded.
                 Ok(()) if self.members.contains(replica) => reply.send(Ok(())),
                 Ok(()) => {
-                    self.start_adding(replica, address, Some(reply), cluster, proposals);
+                    self.start_adding(replica, address, Some(reply), proposals);
                 }
             },
             CoordinatorRequest::Remove {
@@ -141,7 +141,7 @@ impl Coordinators {
         if self.members.contains(new) {
             return Ok(ReplaceProgress::WaitsFor(format!("{new} to catch up")));
         }
-        self.start_adding(new, address, None, cluster, proposals);
+        self.start_adding(new, address, None, proposals);
         Ok(ReplaceProgress::WaitsFor(format!("{new} to be added")))
     }
 

@@ -82,9 +82,7 @@ impl AbandonedSlices {
                 continue;
             };
             let job = jobs.pop_first().and_then(|job| cluster.job_by_number(job));
-            if agent.deletes_abandoned_slices
-                && let Some(order) = job.and_then(|job| order_for(job, node))
-            {
+            if let Some(order) = job.and_then(|job| order_for(job, node)) {
                 // If the agent misses the order, the job's next checkpoint brings another.
                 let directive = AgentDirective::DeleteAbandonedSlices(Box::new(order));
                 let _ = agent.outbound.send(directive);

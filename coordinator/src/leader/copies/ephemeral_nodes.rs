@@ -7,7 +7,6 @@ use convoy_common::ids::NodeId;
 use convoy_state_machine::Command;
 use convoy_state_machine::command::NodeRemoval;
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 
 use crate::command_log::Log;
 use crate::leader::Leader;
@@ -31,9 +30,6 @@ struct LostNode {
 impl<L: Log> Leader<L> {
     /// Updates the list of lost ephemeral nodes, and checks whether one of them can be removed.
     pub(in crate::leader) fn forget_ephemeral_nodes(&mut self) {
-        if self.cluster.version() < ClusterVersion::GUARDED_NODE_REMOVAL {
-            return;
-        }
         let now = self.clock.now();
         let LostEphemeralNodes(lost) = &mut self.copies.lost_ephemeral_nodes;
         let previous = std::mem::take(lost);

@@ -4,9 +4,6 @@
 //! have reappeared. It runs in each new session, periodically, and when a drain or a restore
 //! depends on it. The leader must name each copy: agents can't list their checkpoints on their own,
 //! because each job chooses its own folder.
-//!
-//! An agent of an older release is checked one copy at a time, with a `KeepCopy` directive without
-//! sources. That agent only looks for the manifest, which detects a wiped disk but not corruption.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +14,7 @@ use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::time::MonotonicTime;
 use convoy_state_machine::{Cluster, Command};
 
-use super::{CheckpointRef, CopyOutcome, CopyReport};
+use super::CheckpointRef;
 use crate::leader::AgentDirective;
 use crate::leader::sessions::{AgentSession, SessionId, Sessions};
 
@@ -128,12 +125,12 @@ impl Inventory {
     }
 
     /// Whether the node's copies have been verified in its current session. Also true if the node
-    /// has no copies, or its agent is too old to verify them.
+    /// has no copies.
     pub(in crate::leader) fn is_verified(&self, node: &NodeId, sessions: &Sessions) -> bool {
         self.nodes.get(node).is_none_or(|entry| {
-            sessions.agent(node).is_some_and(|agent| {
-                !can_verify(agent) || (entry.is_verified && entry.session == Some(agent.id))
-            })
+            sessions
+                .agent(node)
+                .is_some_and(|agent| entry.is_verified && entry.session == Some(agent.id))
         })
     }
 
@@ -145,7 +142,7 @@ impl Inventory {
         now: MonotonicTime,
     ) {
         for (node, entry) in &mut self.nodes {
-            let Some(agent) = sessions.agent(node).filter(|agent| can_verify(agent)) else {
+            let Some(agent) = sessions.agent(node) else {
                 continue;
             };
             if entry.session != Some(agent.id) {
@@ -160,35 +157,11 @@ impl Inventory {
                         .map(|copy| copy.target.job),
                 );
             }
-            let is_due = agent.verifies_copies && now >= entry.next_pass;
+            let is_due = now >= entry.next_pass;
             // While a request is in flight, its response continues the pass (see `on_verified`).
             if entry.pending.is_empty() && (!entry.is_verified || is_due) {
                 entry.continue_pass(node, agent, cluster, now);
             }
-        }
-    }
-
-    /// If `report` is an older agent's response to a verification request, returns the problem that
-    /// it found (empty for none), to pass to [`Self::on_verified`].
-    pub(in crate::leader) fn legacy_response(
-        &self,
-        node: &NodeId,
-        agent: &AgentSession,
-        report: &CopyReport,
-    ) -> Option<String> {
-        let entry = self
-            .nodes
-            .get(node)
-            .filter(|entry| !agent.verifies_copies && entry.session == Some(agent.id))?;
-        let expected = entry.pending.first().filter(|expected| {
-            (&expected.target.job, expected.target.key.step) == (&report.job, report.step)
-        })?;
-        match report.outcome {
-            CopyOutcome::Stored { .. } => Some(String::new()),
-            CopyOutcome::Failed { .. } => {
-                Some(format!("{} is missing", expected.checkpoint.key.folder))
-            }
-            CopyOutcome::Deleted => None,
         }
     }
 
@@ -247,13 +220,7 @@ impl NodeInventory {
             if copies.is_empty() && job.phase.is_over() {
                 self.jobs.remove(&number);
             }
-            // An older agent only looks for the manifest, so it can't check a copy without one, or
-            // prove that a lost copy is intact again.
-            let is_verifiable = |copy: &ExpectedCopy| {
-                agent.verifies_copies || (!copy.is_lost && copy.checkpoint.manifest_written)
-            };
-            self.pending
-                .extend(copies.into_iter().filter(is_verifiable));
+            self.pending.extend(copies);
         }
         if self.pending.is_empty() {
             self.is_verified = true;
@@ -261,25 +228,12 @@ impl NodeInventory {
             self.next_pass = now.plus_ms(PERIOD_MS + PERIOD_PER_JOB_MS * self.jobs.len() as u64);
             return;
         }
-        let request = match agent.verifies_copies {
-            true => AgentDirective::VerifyCopies(self.pending.clone()),
-            false => AgentDirective::KeepCopy(Box::new(super::KeepCopy {
-                target: self.pending[0].target.clone(),
-                sources: Vec::new(),
-                in_bucket: None,
-                is_confined: false,
-            })),
-        };
+        let request = AgentDirective::VerifyCopies(self.pending.clone());
         if agent.outbound.send(request).is_err() {
             // Makes the next `poll` restart the pass.
             self.session = None;
         }
     }
-}
-
-/// Whether the agent can verify copies, if only in the older way described above.
-fn can_verify(agent: &AgentSession) -> bool {
-    agent.verifies_copies || !agent.offer.copies_address.is_empty()
 }
 
 /// The job's copies that `node` is to verify: first the lost ones, then the retained ones.

@@ -7,7 +7,6 @@ use convoy_common::released_text::{UPLOAD_DELAY_MARKER, UPLOAD_FAILURE_MARKER};
 use convoy_state_machine::backups::{COPIES, Shortfall, shortfalls};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::lost_copies::{CheckpointList, MAX_COUNTED_CHECKPOINTS};
-use convoy_state_machine::moved_commands::restoring_nodes;
 use convoy_state_machine::node::Node;
 
 use crate::command_log::Log;
@@ -41,21 +40,6 @@ impl<L: Log> Leader<L> {
         Some(format!(
             "another job is continuing the same training in {address}; cancel one of the two \
              jobs, unless you want both"
-        ))
-    }
-
-    /// Warns of a command that has moved to a node whose agent does not fetch its files.
-    pub(in crate::leader) fn old_agent_warning(&self, job: &Job) -> Option<String> {
-        let is_old = |node: &&NodeId| {
-            let agent = self.sessions.agent(node);
-            agent.is_some_and(|agent| !agent.restores_files)
-        };
-        let node = restoring_nodes(&self.cluster, job)
-            .into_iter()
-            .find(is_old)?;
-        Some(format!(
-            "the command moved to node {node} without its files, because that node's agent is too \
-             old to fetch them; upgrade it"
         ))
     }
 
@@ -225,7 +209,7 @@ impl<L: Log> Leader<L> {
     fn pending_verification(&self, node: &NodeId) -> Option<String> {
         let inventory = &self.copies.inventory;
         let unverified = inventory.partners(node).into_iter().find(|other| {
-            self.verifies_copies()
+            !self.is_single_run
                 && self.cluster.node(other).is_some_and(Node::is_in_service)
                 && (!inventory.is_verified(other, &self.sessions)
                     || self.proposals.has_copy_loss(other))

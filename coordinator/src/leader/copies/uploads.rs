@@ -312,11 +312,6 @@ fn uploaders<'a>(
         nodes.extend(job.workers.values().map(|worker| &worker.node));
         nodes.extend(job.checkpoints.iter().flat_map(holders));
     }
-    // `verifies_copies` also serves as the sign that the agent's build can upload.
-    nodes.retain(|node| {
-        sessions
-            .agent(node)
-            .is_some_and(|agent| agent.verifies_copies)
-    });
+    nodes.retain(|node| sessions.agent(node).is_some());
     nodes
 }

@@ -12,26 +12,16 @@ pub(crate) struct AgentHello {
     pub(crate) offer: NodeOffer,
     /// Whether the agent supports and allows [`super::AgentDirective::InjectFault`].
     pub(crate) allows_chaos: bool,
-    /// The highest cluster epoch that the agent has seen. `None` from older builds.
+    /// The highest cluster epoch that the agent has seen.
     pub(crate) epoch: Option<ClusterEpoch>,
-    /// Whether the agent supports [`super::AgentDirective::Clean`].
-    pub(crate) supports_cleanup: bool,
-    /// Whether the agent supports [`super::AgentDirective::VerifyCopies`].
-    pub(crate) verifies_copies: bool,
-    /// Whether the agent supports [`super::AgentDirective::CancelUpload`].
-    pub(crate) cancels_uploads: bool,
-    /// Whether the agent supports the directive `DeleteAbandonedSlices`.
-    pub(crate) deletes_abandoned_slices: bool,
     /// The exits that this agent or its predecessor could not report.
     pub(crate) command_exits: Vec<WorkerExit>,
-    /// Whether the agent fetches the files of a command that moves to its node.
-    pub(crate) restores_files: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct WorkerExit {
     pub(crate) worker: WorkerRef,
-    /// The job's owner token. `None` from older agents.
+    /// The job's owner token.
     pub(crate) token: Option<OwnerToken>,
     pub(crate) exit_report: ExitReport,
 }

@@ -33,7 +33,7 @@ impl Inputs {
         let mut costs = Vec::new();
         for (node, evacuation) in &self.evacuations {
             let is_urgent = round.cluster.node(node).is_some_and(is_disk_going_away);
-            let can_serve = self.copies_job_files(node) && source(node, round.sessions).is_some();
+            let can_serve = self.has_store(node) && source(node, round.sessions).is_some();
             if !is_urgent || !can_serve {
                 continue;
             }

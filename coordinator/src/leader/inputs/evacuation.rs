@@ -184,7 +184,7 @@ impl Inputs {
         for job in cluster.jobs() {
             // If the job's list of nodes is incomplete, ask this node anyway. If it has no files of
             // the job, its agent reports that.
-            let must_ask = self.copies_job_files(node) && job.has_unrecorded_nodes();
+            let must_ask = self.has_store(node) && job.has_unrecorded_nodes();
             let has_files = must_ask || job.may_have_files_on(node);
             if has_files {
                 jobs.insert(job.id.clone());
@@ -234,7 +234,7 @@ impl Inputs {
         });
         // An agent that can serve its files has them checked again. Otherwise a copy that the state
         // records is enough.
-        let can_check = self.copies_job_files(node);
+        let can_check = self.has_store(node);
         let jobs = evacuation.jobs.iter().filter_map(|id| cluster.job(id));
         let jobs = jobs.filter(move |job| can_check || !job.are_files_copied_from(node, cluster));
         let busy = busy_jobs(node, cluster);
@@ -263,7 +263,7 @@ impl Inputs {
                 let evacuation = self.evacuations.get(node);
                 evacuation.is_some_and(|evacuation| evacuation.jobs.contains(job))
                     && round.cluster.job(job).is_some()
-                    && self.copies_job_files(node)
+                    && self.has_store(node)
             }
             RepairSubject::Network { .. } => false,
         }

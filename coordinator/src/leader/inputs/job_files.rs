@@ -7,7 +7,6 @@ use convoy_common::ids::{JobId, NodeId};
 use convoy_common::inputs::{CopiedJobFiles, JobFilesOrder, Repair, RepairSubject};
 use convoy_state_machine::job::{FileCopy, Job};
 use convoy_state_machine::node::Node;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 
 use super::repair::Repairs;
@@ -25,15 +24,10 @@ impl Inputs {
         may_begin: bool,
         round: Round<'_>,
     ) -> Option<String> {
-        let source = source(node, round.sessions).filter(|_| self.copies_job_files(node));
+        let source = source(node, round.sessions).filter(|_| self.has_store(node));
         let Some(source) = source else {
             return Some(self.why_unavailable(node, round).to_owned());
         };
-        if round.cluster.version() < ClusterVersion::FILE_COPIES {
-            return Some(
-                "some coordinators are too old to copy job files; upgrade them".to_owned(),
-            );
-        }
         let is_staying = |other: &&NodeId| self.is_staying(other, round.cluster, round.sessions);
         // A second copy on an ephemeral node would only add to what must be saved when that leaves.
         let is_drain = round.cluster.node(node).is_some_and(Node::needs_evacuation);
@@ -42,13 +36,6 @@ impl Inputs {
         };
         let others = || self.stores.keys().filter(may_receive);
         let staying = || others().filter(is_staying);
-        let upgraded = || staying().filter(|other| self.copies_job_files(other));
-        if staying().next().is_some() && upgraded().next().is_none() {
-            return Some(
-                "the other nodes' agents are too old to receive job files; upgrade at least one"
-                    .to_owned(),
-            );
-        }
         let has_checkpoint = |other: &NodeId| {
             let mut checkpoints = job.checkpoints.iter();
             checkpoints.any(|checkpoint| checkpoint.holder(other).is_some())
@@ -61,7 +48,7 @@ impl Inputs {
                 has_checkpoint(other),
             )
         };
-        let candidates = || upgraded().map(|other| (other, rank(other)));
+        let candidates = || staying().map(|other| (other, rank(other)));
         let subject = RepairSubject::JobFiles {
             job: job.id.clone(),
             node: node.clone(),
@@ -93,10 +80,10 @@ impl Inputs {
             Some(agent) if agent.offer.copies_address.is_empty() => {
                 "its agent can't listen on its copy_port"
             }
-            Some(_) if self.copies_job_files(node) => {
+            Some(_) if self.has_store(node) => {
                 "the node stores more uploaded files than its agent can report"
             }
-            Some(_) => "its agent is too old to copy job files: upgrade it",
+            Some(_) => "its agent has not reported its files yet",
         }
     }
 
@@ -117,8 +104,7 @@ impl Inputs {
             // There is no holder if the drained node turned out to have no files of the job.
             holder: copied.has_files.then(|| receiver.clone()),
             output_folder: copied.output_folder.clone(),
-            is_second: !cluster.node(node).is_some_and(Node::needs_evacuation)
-                && cluster.version() >= ClusterVersion::SECOND_FILE_COPIES,
+            is_second: !cluster.node(node).is_some_and(Node::needs_evacuation),
         };
         let job = job.clone();
         let is_current = repair.job_files.as_ref()?.id == copied.order_id;
@@ -133,11 +119,6 @@ impl Inputs {
         };
         let planner = &mut self.repairs.planner;
         planner.retain(|_, repair| repair.subject != subject);
-    }
-
-    pub(super) fn copies_job_files(&self, node: &NodeId) -> bool {
-        let store = self.stores.get(node);
-        store.is_some_and(|store| store.report.copies_job_files)
     }
 }
 

@@ -18,7 +18,7 @@ use super::{Inputs, Round, source};
 use crate::leader::planner::Planner;
 use crate::leader::sessions::Sessions;
 
-/// How long an agent has to find the leader and report its store. Older agents never report.
+/// How long an agent has to find the leader and report its store.
 pub(super) const REPORT_TIMEOUT_MS: u64 = 10_000;
 
 /// The nodes that haven't reported their stores yet, as after a leader change, and may hold an

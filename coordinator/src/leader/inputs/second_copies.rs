@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::inputs::RepairSubject;
 use convoy_state_machine::job::Job;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::evacuation::busy_jobs;
 use super::{Inputs, Round};
@@ -41,10 +40,7 @@ impl Inputs {
         self.second_copies.due.clear();
         // A receiver makes one copy at a time, and those of a drain are more urgent.
         let is_draining = self.evacuations.keys().any(|node| self.is_evacuating(node));
-        if is_draining
-            || self.stores.len() < 2
-            || cluster.version() < ClusterVersion::SECOND_FILE_COPIES
-        {
+        if is_draining || self.stores.len() < 2 {
             return self.second_copies.check_all_jobs();
         }
         let all_jobs = || cluster.jobs().map(|job| job.id.clone()).collect();
@@ -96,7 +92,6 @@ impl Inputs {
         };
         nodes.retain(|node| {
             has_receiver(node)
-                && self.copies_job_files(node)
                 && self.is_staying(node, round.cluster, round.sessions)
                 && !job.are_own_files_copied(node, round.cluster)
         });

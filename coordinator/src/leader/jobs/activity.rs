@@ -37,7 +37,7 @@ pub(crate) struct Activity {
     pub(crate) shard_us: u64,
     /// The time that the worker's background loaders need for one data shard; 0 if unknown.
     pub(crate) loading_us: u64,
-    /// The process's total time for all its `computed_shards`. Older workers report 0 for both.
+    /// The process's total time for all its `computed_shards`.
     pub(crate) compute_us: u64,
     pub(crate) computed_shards: u64,
     /// The time breakdown of recent steps, once known.

@@ -15,7 +15,6 @@ use convoy_state_machine::membership::{
     Rollback, ShardPlanner,
 };
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult};
 
 use super::spares::limit_group;
@@ -143,19 +142,16 @@ impl LiveJob {
         cx: &JobContext<'_>,
         workers: &[WorkerRef],
     ) -> BTreeMap<WorkerId, Candidate> {
-        let records_numerics = cx.cluster.version() >= ClusterVersion::NUMERICS_CLASSES;
         let shard_us = self.activities.shard_times();
         let candidates = workers.iter().filter_map(|worker| {
             let session = cx.sessions.worker(worker)?;
-            let numerics = session.numerics.clone().filter(|_| records_numerics);
             let node = &cx.job.workers.get(&worker.worker)?.node;
             let candidate = Candidate {
                 node: node.clone(),
                 is_on_slow_node: cx.cluster.is_slow_for(node, cx.job),
                 data_address: session.data_address.clone(),
                 build: session.build.clone(),
-                // Omit what the current cluster version doesn't support.
-                numerics: numerics.map(|class| class.for_version(cx.cluster.version())),
+                numerics: session.numerics.clone(),
                 shard_us: shard_us(worker.worker),
                 supports_spares: cx.supports_spares(worker),
                 is_leaving: cx.is_leaving(worker),

@@ -46,7 +46,7 @@ pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
                  the other workers: {files}; undo the change, then pause and resume the job",
                 job.id
             ),
-            numerics: Some(class.clone().for_version(cx.cluster.version())),
+            numerics: Some(class.clone()),
             worker,
         })
     });

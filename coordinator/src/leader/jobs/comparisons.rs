@@ -32,7 +32,6 @@ use convoy_state_machine::numerics::SCRIPT_HINT;
 use convoy_state_machine::poll::Poll;
 use convoy_state_machine::records::{CheckpointKey, Digest, Member};
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::{JobContext, LiveJob};
 use crate::config::ms;
@@ -133,14 +132,12 @@ pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Vec<Command> {
             given: reported.clone(),
             pinned: pinned.clone(),
         };
-        let version = cx.cluster.version();
-        let can_record_numerics = version >= ClusterVersion::HARDWARE_MOVES;
         Some(Command::ExcludeNode {
             worker,
             reason: changed_code
                 .unwrap_or_else(|| other_kind.diagnostic(job))
                 .to_string(),
-            numerics: can_record_numerics.then(|| reported.clone().for_version(version)),
+            numerics: Some(reported.clone()),
         })
     });
     // Stop when the list of excluded nodes is full. That gives the job a chance to move to other

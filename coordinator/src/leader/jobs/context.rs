@@ -13,7 +13,6 @@ use convoy_state_machine::membership::WorkerLocation;
 use convoy_state_machine::records::Member;
 use convoy_state_machine::scheduler::Plan;
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 
 use super::LiveJob;
@@ -102,24 +101,19 @@ impl<'a> JobContext<'a> {
             && sessions.all(|session| session.is_some_and(|session| session.supports_shortcuts))
     }
 
-    /// Whether the worker can be in a generation with spares (standby members). Both its build and
-    /// the cluster version must support them.
+    /// Whether the worker can be in a generation with spares (standby members).
     pub(super) fn supports_spares(&self, worker: &WorkerRef) -> bool {
         let session = self.sessions.worker(worker);
-        self.cluster.version() >= ClusterVersion::SPARES
-            && session.is_some_and(|session| session.supports_spares)
+        session.is_some_and(|session| session.supports_spares)
     }
 
-    /// Whether the worker is connected and runs a build that reports its stack traces and
-    /// everything that it waits for. For a watched command, its agent must be that.
+    /// Whether the worker is connected, and so reports its stack traces and all that it waits for.
+    /// For a watched command, its agent does that.
     pub(super) fn reports_stacks(&self, worker: &WorkerRef) -> bool {
         if self.job.spec.is_watched() {
-            return self
-                .agent_of(worker)
-                .is_some_and(|agent| agent.offer.detects_hangs);
+            return self.agent_of(worker).is_some();
         }
-        let session = self.sessions.worker(worker);
-        session.is_some_and(|session| session.reports_stacks)
+        self.sessions.worker(worker).is_some()
     }
 
     pub(super) fn agent_of(&self, worker: &WorkerRef) -> Option<&AgentSession> {
@@ -163,7 +157,7 @@ impl<'a> JobContext<'a> {
 
     /// The command that fails the job.
     pub(super) fn fail_command(&self, failure: Diagnostic) -> Command {
-        Command::fail_job(self.job.id.clone(), failure, self.cluster.version())
+        Command::fail_job(self.job.id.clone(), failure)
     }
 
     pub(super) fn evict(&mut self, worker: &WorkerRef, reason: String) {

@@ -9,7 +9,6 @@ use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::limits::{MAX_CURVE_POINTS, MAX_ENDED_CURVE_POINTS};
 use convoy_state_machine::records::Progress;
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::JobContext;
 use crate::config::ms;
@@ -118,7 +117,7 @@ impl LiveCurves {
 
     pub(super) fn record_now(&mut self, cx: &mut JobContext<'_>) {
         let has_news = std::mem::take(&mut self.has_unrecorded_points);
-        if !has_news || cx.cluster.version() < ClusterVersion::RECORDED_CURVES {
+        if !has_news {
             return;
         }
         self.recorded_at = cx.now;

@@ -14,7 +14,7 @@ use convoy_state_machine::job::Job;
 use convoy_state_machine::view::RingView;
 
 use super::activity::ActivityTracker;
-use crate::leader::sessions::{Sessions, WorkerSession};
+use crate::leader::sessions::Sessions;
 
 /// How one member protects its links.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +32,6 @@ pub(crate) enum RingSecurity {
 enum Obstacle {
     NoToken(WorkerId),
     TurnedOff,
-    OldWorker(WorkerId),
 }
 
 #[derive(Debug, Default)]
@@ -64,7 +63,7 @@ impl RingPolicy {
         );
         move |worker| match obstacle {
             Some(Obstacle::NoToken(_)) => RingSecurity::ClusterKey,
-            Some(Obstacle::TurnedOff | Obstacle::OldWorker(_)) => RingSecurity::JobKey,
+            Some(Obstacle::TurnedOff) => RingSecurity::JobKey,
             None => {
                 let local_workers = node_of(job, worker).and_then(|node| by_node.get(node));
                 let local_workers = local_workers.cloned().unwrap_or_default();
@@ -79,22 +78,18 @@ impl RingPolicy {
         &self,
         job: &Job,
         sessions: &Sessions,
-        members: impl Iterator<Item = &'w WorkerRef> + Clone,
+        mut members: impl Iterator<Item = &'w WorkerRef>,
     ) -> Option<Obstacle> {
-        // Finds the first member that has a session without the given property.
-        let first_without = |has: fn(&WorkerSession) -> bool| {
-            let lacks = |member: &&WorkerRef| !sessions.worker(member).is_none_or(has);
-            members.clone().find(lacks).map(|member| member.worker)
+        let lacks_token = |member: &&WorkerRef| {
+            let session = sessions.worker(member);
+            session.is_some_and(|session| !session.has_token)
         };
         // A spec that can't be parsed counts as wanting encryption.
         let parse = || JobSpec::from_json(job.spec.json()).map_or(true, |spec| spec.ring.encrypt);
-        if let Some(worker) = first_without(|session| session.has_token) {
-            Some(Obstacle::NoToken(worker))
-        } else if !self.is_wanted.get_or_init(parse) {
-            Some(Obstacle::TurnedOff)
-        } else {
-            first_without(|session| session.supports_encryption).map(Obstacle::OldWorker)
+        if let Some(member) = members.find(lacks_token) {
+            return Some(Obstacle::NoToken(member.worker));
         }
+        (!self.is_wanted.get_or_init(parse)).then_some(Obstacle::TurnedOff)
     }
 
     /// Describes the ring's encryption for users. This uses what a member reports instead of this
@@ -139,9 +134,8 @@ fn explain(obstacle: Option<Obstacle>) -> String {
             format!("worker {worker} connects to the coordinators without TLS")
         }
         Some(Obstacle::TurnedOff) => "the spec has ring.encrypt = false".to_owned(),
-        Some(Obstacle::OldWorker(worker)) => {
-            format!("worker {worker} runs an older release: upgrade its node")
+        None => {
+            "the workers connected to each other without TLS; pause and resume the job".to_owned()
         }
-        None => "the workers connected to each other before Convoy was upgraded; pause and resume the job".to_owned(),
     }
 }

@@ -15,7 +15,6 @@ use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::job::{HangCount, Job};
 use convoy_state_machine::time::Seconds;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::activity::Stall;
 use super::poison::describe_samples;
@@ -67,8 +66,7 @@ impl LiveJob {
                 HangCount::after_alarm(previous, moment, timeouts.unix_ms),
             );
         } else if hang.workers.iter().any(|worker| cx.reports_stacks(worker)) {
-            // Workers of older releases (which can't report stacks) report their position late, so
-            // their hangs don't count towards the limit.
+            // Only a connected worker's position is current, so only its hang counts.
             let hangs = HangCount::after(previous, hang.position);
             if hangs.count >= MAX_HANGS {
                 self.hangs = Some(hangs);
@@ -124,10 +122,8 @@ impl LiveJob {
 
     pub(super) fn record_hangs(&mut self, cx: &mut JobContext<'_>, hangs: HangCount) {
         self.hangs = Some(hangs);
-        if cx.cluster.version() >= ClusterVersion::HANG_COUNTS {
-            let job = cx.job.id.clone();
-            cx.propose(Command::RecordHangs { job, hangs });
-        }
+        let job = cx.job.id.clone();
+        cx.propose(Command::RecordHangs { job, hangs });
     }
 
     /// Finds a member that the others are waiting for. In a deadlock, re-forms the group instead.
@@ -167,8 +163,8 @@ impl LiveJob {
         if standstill.ms < timeout_ms || standstill.busy.is_empty() {
             return None;
         }
-        // Don't evict during a checkpoint write, which would lose the state being saved. Workers of
-        // older releases don't report such writes, so they are never evicted here.
+        // Don't evict during a checkpoint write, which would lose the state being saved. A worker
+        // without a session can't report such a write.
         let mut busy = standstill.busy.iter();
         if standstill.waits_for_disk || !busy.all(|worker| cx.reports_stacks(worker)) {
             return None;

@@ -2,12 +2,11 @@
 //! results, so a move ends the job's bitwise reproducibility. See
 //! [`convoy_state_machine::hardware_search`].
 
+use convoy_state_machine::Command;
 use convoy_state_machine::changed_code::with_original_files;
 use convoy_state_machine::hardware_search::HardwareSearch;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
-use convoy_state_machine::{Cluster, Command};
 
 use super::JobContext;
 use crate::config::ms;
@@ -52,7 +51,7 @@ impl HardwareWait {
         Some(Command::MoveJob {
             job: job.id.clone(),
             current: job.current_generation(),
-            numerics: with_original_files(job, numerics).for_version(cx.cluster.version()),
+            numerics: with_original_files(job, numerics),
         })
     }
 }
@@ -60,9 +59,9 @@ impl HardwareWait {
 /// Whether resuming the job may move it to other hardware, which requires that it isn't training.
 /// The sessions are needed to tell, because after a cluster restart the state still lists the old
 /// workers.
-pub(in crate::leader) fn may_move(cluster: &Cluster, job: &Job, sessions: &Sessions) -> bool {
+pub(in crate::leader) fn may_move(job: &Job, sessions: &Sessions) -> bool {
     let members = job.members().map(|member| &member.worker);
     let active = members.filter(|worker| job.is_live(worker) && sessions.is_present(worker));
     let is_training = !job.phase.is_over() && active.count() >= job.min_members() as usize;
-    cluster.version() >= ClusterVersion::HARDWARE_MOVES && job.numerics.is_some() && !is_training
+    job.numerics.is_some() && !is_training
 }

@@ -11,7 +11,6 @@ use convoy_common::ids::{StepIndex, WorkerRef};
 use convoy_state_machine::command::Origin;
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, Envelope};
 
 use super::{JobContext, LiveJob};
@@ -175,6 +174,12 @@ impl LiveJob {
         true
     }
 
+    #[cfg(test)]
+    pub(in crate::leader) fn awaited_save(&self) -> Option<&WorkerRef> {
+        let request = self.last_save.request.as_ref()?;
+        matches!(request.response, Response::Awaited).then_some(&request.worker)
+    }
+
     /// `step` is `None` if the worker has no state to offer.
     pub(super) fn on_state_saved(
         &mut self,
@@ -231,8 +236,7 @@ impl LiveJob {
         if self.last_save.request.is_some() {
             return true;
         }
-        let can_commit = cx.cluster.version() >= ClusterVersion::SINGLE_COPIES;
-        if !can_commit || cx.job.phase != JobPhase::Training || self.comparisons.is_rolling_back() {
+        if cx.job.phase != JobPhase::Training || self.comparisons.is_rolling_back() {
             return false;
         }
         let candidates = self.last_save.candidates(cx);
@@ -293,8 +297,7 @@ impl LiveJob {
 }
 
 fn can_save(cx: &JobContext<'_>, worker: &WorkerRef) -> bool {
-    let session = cx.sessions.worker(worker);
-    cx.job.is_live(worker) && session.is_some_and(|session| session.saves_state)
+    cx.job.is_live(worker) && cx.sessions.worker(worker).is_some()
 }
 
 /// The step of the job's newest complete checkpoint, or 0.

@@ -12,8 +12,6 @@
 //!   unreachable most often is evicted.
 //! - Before the first generation, a lost worker usually indicates a bad spec, and other nodes are
 //!   tried ([`super::startup`]).
-//!
-//! All of this needs `ClusterVersion::ELASTIC_JOBS`. Before that, losing any worker fails the job.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,7 +8,6 @@ use convoy_state_machine::cause::Cause;
 use convoy_state_machine::membership::FormationError;
 use convoy_state_machine::numerics::NumericsClass;
 use convoy_state_machine::records::{ClassResult, ClassResults, DatasetFingerprint, Evaluation};
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult};
 
 use super::{JobContext, LiveJob};
@@ -106,7 +105,7 @@ impl LiveJob {
         // One member reports the per-class results, and resends them to each new leader.
         let is_recorded = cx.job.classes.as_deref() == Some(&results);
         let is_new = !results.classes.is_empty() && !is_recorded;
-        if is_new && cx.cluster.version() >= ClusterVersion::CLASS_RESULTS {
+        if is_new {
             cx.propose_report(worker, generation, |by| Command::RecordClasses {
                 by,
                 results,
@@ -186,7 +185,7 @@ fn on_loaded(
 fn on_not_finite(cx: &mut JobContext<'_>, worker: &WorkerRef, step: Box<NotFiniteStep>) {
     // `not_finite_index` is where the step would be recorded, or `None` if it wouldn't be.
     let is_new = cx.job.not_finite_index(step.step).is_some();
-    if is_new && cx.cluster.version() >= ClusterVersion::NOT_FINITE_STEPS {
+    if is_new {
         let worker = worker.clone();
         cx.propose(Command::RecordNotFinite { worker, step });
     }

@@ -15,7 +15,6 @@ use convoy_state_machine::job::Job;
 use convoy_state_machine::membership::Rollback;
 use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::scheduler::is_state_unreachable;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::{JobContext, LiveJob};
 
@@ -62,17 +61,15 @@ impl LiveJob {
         else {
             return self.attempts.end();
         };
-        let tracks_copies = cx.cluster.version() >= ClusterVersion::COPY_VERIFICATION;
-        let can_verify = tracks_copies && !cx.is_single_run;
         let has_holders = !checkpoint.holders.is_empty();
-        if can_verify && !has_holders && track_shared(cx, worker) {
+        if !cx.is_single_run && !has_holders && track_shared(cx, worker) {
             return self.attempts.end();
         }
         // An earlier attempt failed on the same checkpoint, which triggered a verification.
         let is_verified = self
             .failed_restore
             .is_some_and(|previous| previous.step == step && previous.attempt < attempt);
-        if can_verify && has_holders && (!is_verified || is_state_unreachable(job)) {
+        if !cx.is_single_run && has_holders && (!is_verified || is_state_unreachable(job)) {
             self.failed_restore = Some(FailedRestore { attempt, step });
             let nodes = Vec::from_iter(checkpoint.holders.iter().map(|holder| holder.node.clone()));
             cx.copies.inventory.mark_suspect(&job.id, &nodes);
@@ -86,7 +83,7 @@ impl LiveJob {
         let older = older.map(|retained| retained.key.step);
         let fallback = match older {
             Some(older) => format!("the checkpoint of step {older}"),
-            None if tracks_copies && step > StepIndex(0) => {
+            None if step > StepIndex(0) => {
                 return self.on_last_checkpoint_unreadable(cx, worker, checkpoint, failure);
             }
             None => "step 0, because there is no older checkpoint".to_owned(),
@@ -158,7 +155,7 @@ impl LiveJob {
 fn track_shared(cx: &mut JobContext<'_>, reader: &WorkerRef) -> bool {
     let agent = cx.locate(reader).and_then(|reader| {
         let agent = cx.sessions.agent(&reader.node)?;
-        let can_verify = agent.verifies_copies && !agent.offer.copies_address.is_empty();
+        let can_verify = !agent.offer.copies_address.is_empty();
         can_verify.then(|| agent.agent_ref(&reader.node))
     });
     let (job, Some(agent)) = (cx.job, agent) else {

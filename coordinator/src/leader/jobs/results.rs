@@ -16,7 +16,6 @@ use convoy_state_machine::job::Job;
 use convoy_state_machine::keyed_queue::{Keyed, KeyedQueue};
 use convoy_state_machine::records::{CopyReport, Evaluation, Member};
 use convoy_state_machine::slices::SliceCollector;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::{JobContext, LiveJob};
 use crate::leader::SliceWritten;
@@ -69,20 +68,9 @@ impl PendingResults {
         cx: &mut JobContext<'_>,
         worker: &WorkerRef,
         generation: Generation,
-        mut evaluation: Evaluation,
+        evaluation: Evaluation,
     ) {
         cx.ensure_started(worker, generation);
-        // Omit what the current cluster version doesn't support.
-        if cx.cluster.version() < ClusterVersion::CUSTOM_METRICS {
-            evaluation.validation = None;
-            evaluation.metrics.clear();
-            evaluation.score = None;
-            evaluation.without_accuracy = false;
-        }
-        if cx.cluster.version() < ClusterVersion::RANKED_EVALUATIONS {
-            evaluation.ranking = None;
-            evaluation.skipped_samples = None;
-        }
         if cx.job.evaluations.contains(&evaluation) {
             return;
         }

@@ -47,7 +47,7 @@ impl LiveJob {
         // A new leader must not enforce the time limit at once. Agents first need to resend the
         // exits of workers that finished within the limit.
         let knows_all_exits = cx.now.ms_since(known_since) >= ms(cx.timings.failover_grace);
-        let at_limit = runs::enforce_time_limit(cx.cluster, cx.job, cx.proposals.unix_ms());
+        let at_limit = runs::enforce_time_limit(cx.job, cx.proposals.unix_ms());
         let decision = runs::decide(cx.cluster, cx.job, cx.proposals.unix_ms())
             .or(at_limit.filter(|_| knows_all_exits))
             .or_else(|| evict_late_worker(cx, since))

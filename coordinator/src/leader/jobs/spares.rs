@@ -8,7 +8,6 @@ use convoy_state_machine::command::Resize;
 use convoy_state_machine::membership::next_workers;
 use convoy_state_machine::scheduler::replacement_slot_count;
 use convoy_state_machine::time::Seconds;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::worker_set::{WorkerSet, format_workers};
 
 use super::switch::Switch;
@@ -24,8 +23,7 @@ impl LiveJob {
     ) -> Option<Command> {
         let job = cx.job;
         let trains = job.members().next().is_some() && worker_set.lost.is_empty();
-        let knows_spares = cx.cluster.version() >= ClusterVersion::SPARES;
-        if !knows_spares || !trains || !self.is_steady() || job.is_suspended() {
+        if !trains || !self.is_steady() || job.is_suspended() {
             return None;
         }
         Some(Command::ResizeJob {

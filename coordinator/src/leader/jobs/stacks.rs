@@ -78,14 +78,10 @@ impl LiveJob {
         // Placeholders for the workers that sent no stacks, one for each reason.
         let silent = [ProcessStack::without_frames("no answer")];
         let absent = [ProcessStack::without_frames("not connected")];
-        let old = [ProcessStack::without_frames(
-            "running an older build, which can't report stacks",
-        )];
         let stacks = cx.job.live_workers().flat_map(|worker| {
             let stacks: &[ProcessStack] = match request.answers.get(&worker) {
                 Some(answer) => answer,
                 None if cx.reports_stacks(&worker) => &silent,
-                None if cx.sessions.worker(&worker).is_some() => &old,
                 None => &absent,
             };
             let id = worker.worker;
@@ -168,6 +164,13 @@ impl LiveJob {
             request.complete_at = request.complete_at.min(cx.now);
             cx.request_round();
         }
+    }
+
+    #[cfg(test)]
+    pub(in crate::leader) fn awaited_stacks(&self) -> impl Iterator<Item = &WorkerRef> {
+        self.stack_request
+            .iter()
+            .flat_map(|request| &request.pending)
     }
 
     pub(super) fn drop_old_stack_request(&mut self, now: MonotonicTime) {

@@ -7,7 +7,6 @@ use convoy_common::ids::WorkerRef;
 use convoy_common::units::duration;
 use convoy_state_machine::Command;
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::view::StallView;
 
 use super::activity::Standstill;
@@ -204,7 +203,5 @@ fn start_delay(attach_timeout: Duration) -> Duration {
 fn record_event(cx: &mut JobContext<'_>, reason: String) {
     let job = cx.job.id.clone();
     tracing::warn!(%job, reason, "a job is making no progress");
-    if cx.cluster.version() >= ClusterVersion::STALL_EVENTS {
-        cx.propose(Command::RecordStall { job, reason });
-    }
+    cx.propose(Command::RecordStall { job, reason });
 }

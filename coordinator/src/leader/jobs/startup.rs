@@ -17,7 +17,6 @@ use convoy_state_machine::scheduler::fits_without;
 use convoy_state_machine::starts::{MAX_FAILED_STARTS, interruption_failure};
 use convoy_state_machine::text::first_line;
 use convoy_state_machine::time::Seconds;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::{JobContext, LiveJob};
 use crate::config::ms;
@@ -83,7 +82,7 @@ impl LiveJob {
     /// fails.
     pub(super) fn retry_elsewhere(&mut self, cx: &JobContext<'_>, reason: &str) -> Option<Command> {
         let job = cx.job;
-        if job.phase != JobPhase::Forming || cx.cluster.version() < ClusterVersion::ELASTIC_JOBS {
+        if job.phase != JobPhase::Forming {
             return None;
         }
         self.recovery.update_tried_nodes(job);
@@ -184,7 +183,7 @@ fn avoid_bad_nodes(
     stuck: &BTreeMap<WorkerId, &AssignedWorker>,
     reason: &str,
 ) -> Option<Command> {
-    if cx.is_single_run || cx.cluster.version() < ClusterVersion::QUEUE_AFTER_BAD_START {
+    if cx.is_single_run {
         return None;
     }
     // Collect the nodes on which a worker failed although the node itself is still usable.

@@ -9,7 +9,6 @@ use convoy_state_machine::command::{SlowWorker, Slowness};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::scheduler::successor_slot_count;
 use convoy_state_machine::text::describe_slow_worker;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::{Activity, JobContext, LiveJob};
 use crate::config::ms;
@@ -32,25 +31,17 @@ impl LiveJob {
     ) {
         self.activities.record(worker, activity, cx.now);
         let step = activity.position.step;
-        // Older builds report compute totals of 0, but so does a current worker that is still
-        // filling its cache. So detect older builds by the features that they lack.
-        let is_old = |worker: &WorkerRef| {
-            let session = cx.sessions.worker(worker);
-            session.is_some_and(|session| !session.supports_shortcuts && !session.supports_spares)
-        };
         let Some(window) = self
             .stragglers
-            .measure(cx.job, &self.activities, is_old, step, cx.now)
+            .measure(cx.job, &self.activities, step, cx.now)
         else {
             return;
         };
         let mut findings = self.stragglers.update(&window);
         findings.extend(self.stragglers.recovered(cx.job, &window));
         findings.extend(self.replacements(cx, &window));
-        if cx.cluster.version() >= ClusterVersion::STRAGGLERS {
-            for slow in findings {
-                cx.propose(Command::WorkerSlow(slow));
-            }
+        for slow in findings {
+            cx.propose(Command::WorkerSlow(slow));
         }
     }
 

@@ -3,41 +3,17 @@
 
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::WorkerRef;
-use convoy_proto::PROTOCOL_VERSION;
 use convoy_state_machine::actions::{WorkerAction, pending_actions};
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::job::ExitReport;
-use convoy_state_machine::text::TextField;
 use convoy_state_machine::time::Seconds;
 use convoy_state_machine::{Cluster, Rejection};
 
 use super::{JobContext, LiveJob};
 use crate::leader::sessions::Peer;
-use crate::leader::{DetachReason, LeaderError, WorkerDirective, WorkerHello};
+use crate::leader::{DetachReason, LeaderError, WorkerDirective};
 
 impl LiveJob {
-    /// Checks whether a worker may open a session. Any build with the same protocol version is
-    /// accepted: a fixed test computation later shows whether it gives bit-identical results.
-    pub(in crate::leader) fn admit(
-        &mut self,
-        cx: &mut JobContext<'_>,
-        hello: &WorkerHello,
-    ) -> Result<(), LeaderError> {
-        TextField::Build
-            .check(&hello.build)
-            .map_err(LeaderError::State)?;
-        let result = check_protocol(hello);
-        if let Err(error) = &result {
-            // Record the reason here, because the worker will exit without reporting it.
-            let cause = Cause::Unusable {
-                worker: hello.worker.worker,
-                failure: Diagnostic::error(Code::OLD_VERSION, error),
-            };
-            self.record_fault(cx, cause);
-        }
-        result
-    }
-
     /// A worker opened a session, possibly replacing an older one.
     pub(in crate::leader) fn on_attached(&mut self, cx: &mut JobContext<'_>, worker: &WorkerRef) {
         self.ending.clear_write_errors(worker);
@@ -202,18 +178,4 @@ pub(in crate::leader) fn check_incarnation(
         }));
     }
     Ok(())
-}
-
-fn check_protocol(hello: &WorkerHello) -> Result<(), LeaderError> {
-    let (peer_version, own_version) = (hello.protocol_version, PROTOCOL_VERSION);
-    if peer_version == own_version {
-        return Ok(());
-    }
-    let (peer, build) = (hello.worker.to_string(), hello.build.clone());
-    Err(LeaderError::Protocol {
-        peer,
-        build,
-        peer_version,
-        own_version,
-    })
 }

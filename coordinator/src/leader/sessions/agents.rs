@@ -9,7 +9,6 @@ use convoy_common::ids::NodeId;
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::node::{NodeState, WithheldSlots};
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command};
 
 use super::{AgentSession, MAX_QUEUED_DIRECTIVES, Peer, SessionId, Sessions};
@@ -24,11 +23,10 @@ impl AgentSession {
         }
     }
 
-    /// Proposes the agent's offer if it differs from the stored one and the cluster version
-    /// supports it.
+    /// Proposes the agent's offer if it differs from the stored one.
     fn sync_offer(&self, node: &NodeId, cluster: &Cluster, proposals: &mut Proposals) {
         let stored = cluster.node(node).map(|stored| &stored.offer);
-        if cluster.version() >= ClusterVersion::OFFER_UPDATES && stored != Some(&self.offer) {
+        if stored != Some(&self.offer) {
             let (agent, offer) = (self.agent_ref(node), self.offer.clone());
             proposals.propose(Command::RegisterNode { agent, offer }, Waiter::Nobody);
         }
@@ -84,7 +82,6 @@ impl Sessions {
         &mut self,
         agent: AgentRef,
         reason: &str,
-        cluster: &Cluster,
         proposals: &mut Proposals,
     ) {
         let reason = format!("its agent was stopped: {reason}");
@@ -92,12 +89,7 @@ impl Sessions {
             session.leave_reason = Some(reason.clone());
             self.agents_to_sync.insert(agent.node.clone());
         }
-        let command = if cluster.version() >= ClusterVersion::DRAINS {
-            Command::AgentLeaves { agent, reason }
-        } else {
-            Command::NodeLost { agent, reason }
-        };
-        proposals.propose(command, Waiter::Nobody);
+        proposals.propose(Command::AgentLeaves { agent, reason }, Waiter::Nobody);
     }
 
     /// Records which slots the agent reports as unusable (outer `None`: not reported). Placement of
@@ -114,13 +106,6 @@ impl Sessions {
                 tracing::info!(%node, ?withheld, "the usable slots have changed");
                 session.offer.withheld = withheld;
             }
-            session.sync_offer(node, cluster, proposals);
-        }
-    }
-
-    /// Proposes the agents' offers again, once the replicated state can store more of their fields.
-    pub(in crate::leader) fn sync_offers(&self, cluster: &Cluster, proposals: &mut Proposals) {
-        for (node, session) in &self.agents {
             session.sync_offer(node, cluster, proposals);
         }
     }
@@ -146,7 +131,7 @@ impl Sessions {
             DetachReason::Closed(reason) => tracing::info!(%node, reason, "agent's session ended"),
             DetachReason::Invalid(reason) => {
                 tracing::warn!(%node, reason, "agent sent an invalid report");
-                // A released agent would exit on a final error, and stop all its workers.
+                // The agent keeps its workers, and opens a new session.
                 let error = LeaderError::RetryLater(reason.clone());
                 session.outbound.close(error);
             }

@@ -96,24 +96,18 @@ fn take_slice_orders(fixture: &mut Fixture<impl Log>) -> Vec<(u64, Vec<u64>)> {
 }
 
 #[test]
-fn agent_that_can_delete_abandoned_slices_is_told_of_each_complete_checkpoint_once() {
-    for is_supported in [true, false] {
-        let mut fixture = Fixture::training();
-        let mut hello = agent_hello("n1", 2);
-        hello.deletes_abandoned_slices = is_supported;
-        fixture.attach_agent_with(hello).unwrap();
-        let (generation, step) = (Generation(1), StepIndex(1));
-        for number in [1, 2] {
-            let key = fixture::checkpoint((generation, fixture.attempt), number, false);
-            for rank in [0, 1] {
-                fixture.report_slice((rank, Rank(rank)), key.clone(), 4);
-            }
+fn agent_is_told_of_each_complete_checkpoint_once_to_delete_abandoned_slices() {
+    let mut fixture = Fixture::training();
+    let (generation, step) = (Generation(1), StepIndex(1));
+    for number in [1, 2] {
+        let key = fixture::checkpoint((generation, fixture.attempt), number, false);
+        for rank in [0, 1] {
+            fixture.report_slice((rank, Rank(rank)), key.clone(), 4);
         }
-        assert_eq!(take_slice_orders(&mut fixture), []);
-
-        fixture.report(0, WorkerReport::ManifestWritten { generation, step });
-        let expected = Vec::from_iter(is_supported.then(|| (1, vec![1, 2])));
-        assert_eq!(take_slice_orders(&mut fixture), expected);
-        assert_eq!(take_slice_orders(&mut fixture), []);
     }
+    assert_eq!(take_slice_orders(&mut fixture), []);
+
+    fixture.report(0, WorkerReport::ManifestWritten { generation, step });
+    assert_eq!(take_slice_orders(&mut fixture), [(1, vec![1, 2])]);
+    assert_eq!(take_slice_orders(&mut fixture), []);
 }

@@ -42,25 +42,6 @@ fn only_links_within_a_node_stay_unencrypted() {
 }
 
 #[test]
-fn ring_is_encrypted_once_its_last_old_worker_is_replaced() {
-    let mut cluster = with_tls(&[1, 1]);
-    cluster.starts_old_workers = true;
-    let job = cluster.submit(2, 0);
-    // Older agents and workers reject unknown keys.
-    assert!(!cluster.job(&job).spec.json().contains("\"ring\""));
-    cluster.starts_old_workers = false;
-    cluster.kill(&job, 0);
-    cluster.advance_s(20);
-    assert_eq!(cluster.size(&job), (2, 0));
-    assert!(all_have(&cluster, &RingSecurity::JobKey));
-    check_view(&cluster, &job, false, "worker 1 runs an older release");
-
-    cluster.kill(&job, 1);
-    cluster.advance_s(20);
-    check_view(&cluster, &job, true, "TLS");
-}
-
-#[test]
 fn spec_turns_encryption_off_and_keeps_the_key_of_the_job() {
     let mut cluster = with_tls(&[1, 1]);
     let job = cluster.submit_with(2, |spec| spec.ring.encrypt = false);

@@ -41,7 +41,6 @@ struct Site {
 fn store(held: &[u8]) -> InputReport {
     InputReport {
         held: held.iter().map(|byte| Digest([*byte; 32])).collect(),
-        copies_job_files: true,
         ..InputReport::default()
     }
 }
@@ -221,13 +220,6 @@ fn drain_names_the_files_and_why_they_are_not_copied() {
         format!("{FILES} would be lost with the node's disk: no other node is available");
     assert_eq!(site.would_lose(), expected);
 
-    site.connect("n2", InputReport::default());
-    assert!(
-        site.would_lose()
-            .contains("other nodes' agents are too old")
-    );
-    assert_eq!(site.agents["n2"].orders.repair, None, "it can't parse that");
-
     site.connect("n2", store(&[]));
     let subject = site.agents["n2"].orders.repair.clone().unwrap().subject;
     site.report("n2", |report| {
@@ -237,9 +229,6 @@ fn drain_names_the_files_and_why_they_are_not_copied() {
         site.would_lose()
             .ends_with("node n2 could not make a copy: it is full")
     );
-
-    site.connect("n1", InputReport::default());
-    assert!(site.would_lose().contains("its agent is too old"));
 
     site.lose("n1");
     assert!(site.would_lose().ends_with("its agent is not connected"));

@@ -1,6 +1,7 @@
 //! The fixture of the leader tests: one leader, one agent (node `n1`) with two slots, and one job
 //! (`talk-1`) with two workers. Its methods act as the agent, the workers and a client.
 
+mod answers;
 mod fleet;
 mod messages;
 mod nodes;
@@ -55,12 +56,7 @@ pub(super) const SPEC: &str = r#"{
 
 /// Parameters for a coordinator that does not know the leader yet.
 pub(super) fn leader_params<L>(log: L) -> LeaderParams<L> {
-    let replica = Replica {
-        raft_address: "127.0.0.1:7700".to_owned(),
-        api_address: "127.0.0.1:7700".to_owned(),
-        build: "test".to_owned(),
-        supports: ClusterVersion::NEWEST,
-    };
+    let replica = Replica::new("127.0.0.1:7700".to_owned(), "test".to_owned());
     let mut cluster = Cluster::default();
     let version = ClusterVersion::NEWEST;
     cluster
@@ -91,6 +87,8 @@ pub(super) struct Fixture<L> {
     session_count: u64,
     agent: (SessionId, DirectiveReceiver<AgentDirective>),
     pub(super) agent_sends_heartbeats: bool,
+    /// Whether workers at once answer that they have no stacks and no state to save.
+    pub(super) answers_requests: bool,
     worker_refs: Vec<WorkerRef>,
     workers: BTreeMap<u32, (SessionId, DirectiveReceiver<WorkerDirective>)>,
     /// The attempt that formed the generation.
@@ -123,14 +121,6 @@ impl Fixture<InMemoryLog> {
     pub(super) fn training() -> Self {
         Self::training_with(InMemoryLog::default())
     }
-
-    /// A new cluster, in which nothing was committed yet.
-    pub(super) fn new_cluster() -> Self {
-        Self::from_params(LeaderParams {
-            cluster: Cluster::default(),
-            ..leader_params(InMemoryLog::default())
-        })
-    }
 }
 
 impl<L: Log> Fixture<L> {
@@ -138,7 +128,7 @@ impl<L: Log> Fixture<L> {
         Self::from_params(leader_params(log))
     }
 
-    fn from_params(params: LeaderParams<L>) -> Self {
+    pub(super) fn from_params(params: LeaderParams<L>) -> Self {
         let (sender, receiver, _) = channel();
         drop(sender);
         Self {
@@ -148,6 +138,7 @@ impl<L: Log> Fixture<L> {
             session_count: 0,
             agent: (SessionId(0), receiver),
             agent_sends_heartbeats: true,
+            answers_requests: true,
             worker_refs: Vec::new(),
             workers: BTreeMap::new(),
             attempt: Attempt::default(),
@@ -219,17 +210,6 @@ impl<L: Log> Fixture<L> {
             .unwrap();
     }
 
-    /// Another coordinator introduces itself to the leader.
-    pub(super) fn introduce(&mut self, id: ReplicaId, replica: Replica) -> Result<(), LeaderError> {
-        let (reply, mut response) = oneshot::channel();
-        self.handle(Event::Introduction {
-            id,
-            replica,
-            reply: Reply(reply),
-        });
-        response.try_recv().unwrap()
-    }
-
     /// Submits the spec as the client `cli`.
     pub(super) fn submit(&mut self, sequence: u64, workers: u32) -> Result<JobId, LeaderError> {
         self.submit_range(sequence, None, workers)
@@ -257,6 +237,9 @@ impl<L: Log> Fixture<L> {
     pub(super) fn handle(&mut self, event: Event) {
         self.leader
             .handle(event, MonotonicTime::from_ms(self.now_ms));
+        if self.answers_requests {
+            self.answer_request();
+        }
     }
 
     /// Advances time in ticks of 100 ms, with heartbeats from `live_workers` and, if enabled, the
@@ -510,6 +493,9 @@ impl<L: Log> Fixture<L> {
         let (_, receiver) = self.workers.get_mut(&index).unwrap();
         let mut directives = drain_directives(receiver);
         directives.retain(|directives| !matches!(directives, WorkerDirective::Welcome { .. }));
+        if self.answers_requests {
+            directives.retain(|directive| !answers::is_request(directive));
+        }
         directives
     }
 

@@ -29,11 +29,7 @@ struct Hanging {
 
 impl Hanging {
     fn new(mut fixture: Fixture<InMemoryLog>, activity: Option<Activity>) -> Self {
-        for index in [0, 1] {
-            let worker = fixture.worker(index);
-            let session = fixture.leader.sessions.worker_mut(&worker).unwrap();
-            session.reports_stacks = true;
-        }
+        fixture.answers_requests = false;
         Self {
             fixture,
             activity,
@@ -177,18 +173,12 @@ fn worker_that_hangs_is_evicted_although_a_generation_is_being_formed() {
 }
 
 #[test]
-fn wait_for_a_checkpoint_and_older_workers_are_reported_but_not_evicted() {
-    let mut saving = Hanging::in_step_six();
-    saving.activity.as_mut().unwrap().waits_for_disk = true;
-    let old = Hanging {
-        fixture: Fixture::training(),
-        ..Hanging::in_step_six()
-    };
-    for mut job in [saving, old] {
-        job.run_for_ms(STEP_TIMEOUT_MS + 10_000);
-        assert_eq!(job.job().live_members().count(), 2);
-        assert_eq!(job.stall_events().len(), 1);
-    }
+fn wait_for_a_checkpoint_is_reported_but_not_evicted() {
+    let mut job = Hanging::in_step_six();
+    job.activity.as_mut().unwrap().waits_for_disk = true;
+    job.run_for_ms(STEP_TIMEOUT_MS + 10_000);
+    assert_eq!(job.job().live_members().count(), 2);
+    assert_eq!(job.stall_events().len(), 1);
 }
 
 #[test]

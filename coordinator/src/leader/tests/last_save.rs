@@ -10,11 +10,7 @@ use crate::leader::{WorkerDirective, WorkerReport, WriteRequest};
 
 fn training() -> Fixture<InMemoryLog> {
     let mut fixture = Fixture::training();
-    for index in [0, 1] {
-        let worker = fixture.worker(index);
-        let session = fixture.leader.sessions.worker_mut(&worker).unwrap();
-        session.saves_state = true;
-    }
+    fixture.answers_requests = false;
     fixture
 }
 

@@ -71,16 +71,11 @@ fn only_the_chosen_worker_is_asked_and_only_once() {
 }
 
 #[test]
-fn old_worker_is_not_asked_and_a_lost_one_is_not_awaited() {
+fn lost_worker_is_not_awaited() {
     let mut fixture = Fixture::training();
-    let old = fixture.worker(0);
-    let session = fixture.leader.sessions.worker_mut(&old).unwrap();
-    session.records_profiles = false;
     start(&mut fixture, &[]).unwrap();
-    assert_eq!(requests(&mut fixture, 0), 0);
     fixture.detach(1, "reset");
     let states = states(&mut fixture);
-    assert!(states[0].contains("older release"), "{states:?}");
     assert!(states[1].contains("lost its connection"), "{states:?}");
 }
 

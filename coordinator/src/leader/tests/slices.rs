@@ -5,17 +5,13 @@ use convoy_common::ids::{Generation, Rank, StepIndex};
 use tokio::sync::oneshot;
 
 use super::super::{
-    AgentDirective, AgentReport, Event, FolderPart, FolderQuery, LeaderError, LiveRequest, LogPart,
-    Reply, SliceFile, SliceQuery,
+    AgentDirective, AgentReport, Event, LeaderError, LiveRequest, LogPart, Reply, SliceFile,
+    SliceQuery,
 };
 use super::fixture::{Fixture, job_id, node};
 use crate::command_log::InMemoryLog;
 
 type Response = oneshot::Receiver<Result<LogPart, LeaderError>>;
-
-/// Old agents parse any read as a log read, and answer with this. The text is copied from the
-/// releases, so that it does not follow a rewording of today's code.
-const RELEASED_AGENT_ERROR: &str = "malformed message: no worker";
 
 fn slice_query(step: u64) -> SliceQuery {
     SliceQuery {
@@ -93,39 +89,4 @@ fn read_of_an_unretained_checkpoint_is_not_forwarded() {
         "the job has no such checkpoint",
     );
     assert_eq!(take_slice_request(&mut fixture), None);
-}
-
-#[test]
-fn agent_that_can_read_only_logs_is_reported_as_outdated() {
-    let mut fixture = Fixture::training();
-    fixture.report_completion(Generation(1));
-    let mut response = read_slice(&mut fixture, slice_query(2));
-    let (request, _) = take_slice_request(&mut fixture).expect("the agent is asked");
-    let part = Err(RELEASED_AGENT_ERROR.to_owned());
-    fixture.agent_reports(AgentReport::LogRead { request, part });
-    let expected = "its agent runs an older build, which can't read checkpoints";
-    assert_error(&mut response, expected);
-}
-
-#[test]
-fn agent_that_cannot_read_losses_or_outputs_is_reported_as_outdated() {
-    let losses = FolderPart::Losses {
-        file: String::new(),
-        offset: 0,
-        list_after: String::new(),
-    };
-    for part in [losses, FolderPart::Outputs(Vec::new())] {
-        let mut fixture = Fixture::training();
-        let (job, node) = (job_id("talk-1"), node("n1"));
-        let query = FolderQuery { job, node, part };
-        let (reply, mut response) = oneshot::channel();
-        let reply = Reply(reply);
-        fixture.handle(Event::client(LiveRequest::ReadFolder { query, reply }));
-        let Some(AgentDirective::ReadFolder(read)) = fixture.take_agent_directives().pop() else {
-            panic!("the agent is not asked");
-        };
-        let (request, part) = (read.request, Err(RELEASED_AGENT_ERROR.to_owned()));
-        fixture.agent_reports(AgentReport::LogRead { request, part });
-        assert_error(&mut response, "its agent runs an older build; upgrade it");
-    }
 }

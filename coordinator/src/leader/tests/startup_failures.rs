@@ -1,13 +1,10 @@
 //! Tests how the leader handles workers that fail before their job's first generation is formed.
 
-use convoy_common::ids::{Generation, NodeId, Rank, ReplicaId, WorkerId};
+use convoy_common::ids::{Generation, NodeId, Rank, WorkerId};
 use convoy_common::owner::OwnerToken;
 use convoy_common::released_text;
-use convoy_state_machine::Command;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::WithheldSlots;
-use convoy_state_machine::replica::Replica;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::fixture::{Fixture, agent_hello, job_id, node, sigkill_report};
 use crate::command_log::InMemoryLog;
@@ -105,36 +102,13 @@ fn unreachable_worker_is_retried_on_another_node() {
 
 #[test]
 fn slots_withheld_in_a_new_cluster_get_no_workers() {
-    let mut fixture = Fixture::new_cluster();
+    let mut fixture = Fixture::new(InMemoryLog::default());
     let mut hello = agent_hello("n1", 2);
     hello.offer.withheld = WithheldSlots::new(2, NO_LIBRARY.to_owned());
     fixture.attach_agent_with(hello).unwrap();
     fixture.submit(1, 2).unwrap();
     fixture.advance_ms(1_000, &[]);
     assert_eq!(fixture.phase(), JobPhase::Waiting);
-}
-
-#[test]
-fn absent_coordinator_of_an_old_version_blocks_no_job() {
-    let mut fixture = Fixture::new_cluster();
-    let description = Replica {
-        raft_address: "10.0.0.9:7701".to_owned(),
-        api_address: "http://10.0.0.9:7700".to_owned(),
-        build: "0.0.9".to_owned(),
-        supports: ClusterVersion(3),
-    };
-    let replica = ReplicaId(9);
-    let command = Command::SetCoordinator {
-        replica,
-        description,
-    };
-    fixture.leader.cluster.apply(command).unwrap();
-    let mut hello = agent_hello("n1", 2);
-    hello.offer.withheld = WithheldSlots::new(1, NO_LIBRARY.to_owned());
-    fixture.attach_agent_with(hello).unwrap();
-    fixture.submit(1, 1).unwrap();
-    fixture.advance_ms(1_000, &[]);
-    assert_eq!(fixture.phase(), JobPhase::Forming);
 }
 
 #[test]
@@ -182,10 +156,7 @@ fn exit_of_a_worker_with_the_same_ids_in_an_earlier_cluster_is_ignored() {
 
 #[test]
 fn job_with_a_range_that_loses_a_node_before_it_trains_starts_with_fewer_workers() {
-    let mut fixture = Fixture::new_cluster();
-    let version = ClusterVersion::NEWEST;
-    let upgrade = Command::SetClusterVersion { version };
-    fixture.leader.cluster.apply(upgrade).unwrap();
+    let mut fixture = Fixture::new(InMemoryLog::default());
     fixture.attach_agent("n2", 1);
     fixture.attach_agent("n1", 1);
     let job = fixture.submit_range(1, Some(1), 2).unwrap();

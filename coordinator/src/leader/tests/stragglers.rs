@@ -273,17 +273,6 @@ fn group_that_cannot_have_spares_replaces_its_slow_worker_without_a_stop() {
 }
 
 #[test]
-fn job_with_an_older_worker_gets_warnings_but_no_replacements() {
-    let mut cluster = RunningCluster::new(&[1; 3]);
-    (cluster.starts_old_workers, cluster.node_without_totals) = (true, "n1");
-    let job = cluster.submit(2, 0);
-    slow_down(&mut cluster, "n1");
-    cluster.advance_s(35);
-    assert!(warnings(&mut cluster, &job).starts_with("worker 1 on node n1 is slow"));
-    assert_eq!(cluster.events_with(REPLACED), [""; 0]);
-}
-
-#[test]
 fn worker_that_fills_its_cache_is_not_judged_but_the_others_are() {
     let mut cluster = RunningCluster::new(&[1; 5]);
     cluster.node_without_totals = "n0";

@@ -123,12 +123,13 @@ impl Cluster {
                 .get(worker)
                 .is_some_and(|entry| entry.released.is_none())
         };
+        let can_shrink = match self.version >= ClusterVersion::REQUEUED_COMMANDS {
+            true => job.can_be_requeued(),
+            false => job.is_preemptible(),
+        };
         ensure_resize_is_current(
             job,
-            job.can_be_requeued(self.version)
-                && job.size() > 0
-                && !workers.is_empty()
-                && workers.iter().all(is_current),
+            can_shrink && job.size() > 0 && !workers.is_empty() && workers.iter().all(is_current),
         )?;
         let job = self.job_mut(id)?;
         if job.phase == JobPhase::Forming {

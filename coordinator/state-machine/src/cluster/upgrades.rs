@@ -80,6 +80,9 @@ impl Cluster {
         if given < committed {
             return Err(Rejection::ClusterVersionLower { given, committed });
         }
+        if version >= ClusterVersion::ONE_PROTOCOL {
+            return Ok(());
+        }
         let mut replicas = self.replicas();
         match replicas.find(|(_, replica)| replica.supports < version) {
             None => Ok(()),

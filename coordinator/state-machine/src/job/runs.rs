@@ -66,9 +66,8 @@ impl Job {
     }
 
     /// Whether the job can return to the queue without losing its work, or running twice.
-    pub(crate) fn can_be_requeued(&self, version: ClusterVersion) -> bool {
-        self.is_preemptible()
-            || (version >= ClusterVersion::REQUEUED_COMMANDS && self.has_unstarted_run())
+    pub(crate) fn can_be_requeued(&self) -> bool {
+        self.is_preemptible() || self.has_unstarted_run()
     }
 
     fn has_unstarted_run(&self) -> bool {

@@ -11,7 +11,6 @@ use crate::job::Job;
 use crate::limits::MAX_EXCLUDED_NODES;
 use crate::scheduler::fits_without;
 use crate::text::first_line;
-use crate::version::ClusterVersion;
 
 /// After this many tries, the packages are the likelier cause.
 const MAX_TRIES: u64 = 3;
@@ -25,8 +24,7 @@ pub(super) fn try_other_nodes(
     reason: &str,
 ) -> Option<Command> {
     let avoid = Vec::from_iter(failed);
-    let may_try = cluster.version() >= ClusterVersion::REQUEUED_COMMANDS
-        && job.request.requires_uv()
+    let may_try = job.request.requires_uv()
         && job.has_never_run()
         && job.runs.number < MAX_TRIES
         && !avoid.is_empty()

@@ -18,7 +18,6 @@ use crate::node::Node;
 use crate::numerics::NumericsClass;
 use crate::records::GenerationRecord;
 use crate::scheduler::replacement_slot_count;
-use crate::version::ClusterVersion;
 
 /// The options of a job that has too few nodes of its own kind to train.
 #[derive(Clone, Debug)]
@@ -46,7 +45,7 @@ impl<'a> HardwareSearch<'a> {
         let min_members = job.min_members();
         let members = job.live_members();
         let is_stopped = job.phase == JobPhase::Training && members.count() < min_members as usize;
-        if !is_stopped || job.is_suspended() || cluster.version() < ClusterVersion::HARDWARE_MOVES {
+        if !is_stopped || job.is_suspended() {
             return None;
         }
         // The nodes that were excluded for being of another kind, each with that kind.

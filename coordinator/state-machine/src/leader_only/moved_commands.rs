@@ -138,20 +138,6 @@ pub(super) fn warning(cluster: &Cluster, job: &Job) -> Option<String> {
     })
 }
 
-/// The nodes to which workers of the current run have moved with their files.
-pub fn restoring_nodes<'a>(cluster: &Cluster, job: &'a Job) -> Vec<&'a NodeId> {
-    if !job.has_current_run() {
-        return Vec::new();
-    }
-    let mut nodes = Vec::new();
-    for (id, worker) in &job.workers {
-        if source(cluster, job, *id).is_some_and(|source| *source.origin != worker.node) {
-            nodes.push(&worker.node);
-        }
-    }
-    nodes
-}
-
 /// The newest files that worker `id` can continue with.
 fn source<'a>(cluster: &Cluster, job: &'a Job, id: WorkerId) -> Option<Source<'a>> {
     match locate(cluster, job, id) {

@@ -32,7 +32,7 @@ const MAX_REQUEUED_RUNS: u64 = 100;
 #[must_use]
 pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command> {
     if let Some(failure) = limit_failure(job) {
-        return Some(fail(cluster, job, failure, None));
+        return Some(fail(job, failure, None));
     }
     if !job.has_failed_run() {
         if !job.has_processes() {
@@ -55,7 +55,7 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
         false => failure.diagnostic(),
     };
     let reason = diagnostic.to_string();
-    let is_requeued = job.can_be_requeued(cluster.version())
+    let is_requeued = job.can_be_requeued()
         && !has_hung
         && failure.is_interruption(cluster, job)
         && job.runs.number < MAX_REQUEUED_RUNS;
@@ -68,12 +68,12 @@ pub fn decide(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command>
         let advice = "if the program is just slow, raise --step-timeout or command.step_timeout_s";
         diagnostic.hints.extend(has_hung.then(|| advice.to_owned()));
         let exit_code = failure.report.rank_failure.map(|rank| rank.exit_code);
-        return Some(fail(cluster, job, diagnostic, exit_code));
+        return Some(fail(job, diagnostic, exit_code));
     }
     if let Some(limit) = reached_time_limit(job, now_unix_ms) {
         diagnostic.code = Code::TIME_LIMIT;
         diagnostic.headline = format!("{limit}; in its last run, {}", diagnostic.headline);
-        return Some(fail(cluster, job, diagnostic, Some(TIME_LIMIT_EXIT_CODE)));
+        return Some(fail(job, diagnostic, Some(TIME_LIMIT_EXIT_CODE)));
     }
     if is_requeued {
         return Some(requeue(job, first_line(&reason).to_owned()));
@@ -89,7 +89,7 @@ fn has_hung(job: &Job) -> bool {
 
 /// Ends a command at its time limit. A training job is paused instead, which saves it first.
 #[must_use]
-pub fn enforce_time_limit(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Option<Command> {
+pub fn enforce_time_limit(job: &Job, now_unix_ms: u64) -> Option<Command> {
     let reason = reached_time_limit(job, now_unix_ms)?;
     match job.kind() {
         JobKind::Training => {
@@ -100,7 +100,7 @@ pub fn enforce_time_limit(cluster: &Cluster, job: &Job, now_unix_ms: u64) -> Opt
             // If no worker is live, the run has already ended, and `decide` looks at its result.
             job.live_entries().next()?;
             let failure = Diagnostic::error(Code::TIME_LIMIT, reason);
-            Some(fail(cluster, job, failure, Some(TIME_LIMIT_EXIT_CODE)))
+            Some(fail(job, failure, Some(TIME_LIMIT_EXIT_CODE)))
         }
     }
 }
@@ -114,8 +114,8 @@ fn reached_time_limit(job: &Job, now_unix_ms: u64) -> Option<String> {
     Some(format!("it reached its time limit of {limit}"))
 }
 
-fn fail(cluster: &Cluster, job: &Job, failure: Diagnostic, exit_code: Option<u8>) -> Command {
-    change_run(job, RunChange::fail(failure, exit_code, cluster.version()))
+fn fail(job: &Job, failure: Diagnostic, exit_code: Option<u8>) -> Command {
+    change_run(job, RunChange::fail(failure, exit_code))
 }
 
 /// What `worker` needs to join the current run. `None` unless the job is a command that has slots.

@@ -51,11 +51,11 @@ fn exception() -> Diagnostic {
 pub(super) fn commands() -> Vec<Command> {
     let failure = Diagnostic::error(Code::COMMAND_FAILED, "rank 3 failed");
     vec![
-        Command::fail_job(job("digits-1"), exception(), GATE),
+        Command::fail_job(job("digits-1"), exception()),
         Command::ChangeRun {
             job: job("train-1"),
             run: 1,
-            change: RunChange::fail(failure, Some(1), GATE),
+            change: RunChange::fail(failure, Some(1)),
         },
     ]
 }
@@ -67,7 +67,11 @@ pub(super) fn failed_state() -> Cluster {
 fn failed_at(version: ClusterVersion, failure: Diagnostic) -> Scenario {
     let mut scenario = Scenario::training();
     scenario.apply_ok(Command::SetClusterVersion { version });
-    scenario.apply_ok(Command::fail_job(scenario.id.clone(), failure, version));
+    scenario.apply_ok(Command::FailJob {
+        job: scenario.id.clone(),
+        reason: failure.to_string(),
+        diagnostic: (version >= GATE).then(|| Box::new(failure.truncated())),
+    });
     scenario
 }
 
@@ -189,7 +193,7 @@ fn released_version_stores_only_the_text_and_rejects_a_diagnostic() {
 
     let mut scenario = Scenario::training();
     scenario.apply_ok(Command::SetClusterVersion { version: released });
-    let command = Command::fail_job(scenario.id.clone(), exception(), GATE);
+    let command = Command::fail_job(scenario.id.clone(), exception());
     scenario.cluster.apply(command).unwrap_err();
     assert!(commands().iter().all(|command| command.since() == GATE));
 }

@@ -37,27 +37,22 @@ fn job_waits_for_a_node_with_at_least_its_platform() {
 
 #[test]
 fn command_that_cannot_install_its_packages_tries_three_nodes() {
-    for (version, expected) in [
-        (ClusterVersion::COMMAND_JOBS, vec!["a"]),
-        (ClusterVersion::NEWEST, vec!["a", "b", "c"]),
-    ] {
-        let mut scenario = cluster(version);
-        for name in ["a", "b", "c", "d"] {
-            add_node(&mut scenario, name, &[]);
-        }
-        let id = submit_command(&mut scenario, 1, "packages.file = 'uv.lock'");
-        let mut tried = Vec::new();
-        while let Some(name) = chosen_node(&scenario, &id) {
-            scenario.apply_ok(place_workers(&id, &[(&name, 0)]));
-            tried.push(name);
-            end_worker(&mut scenario, &id, 0, ExitCause::NotStarted);
-            if has_failed_for_good(&mut scenario, &id) {
-                break;
-            }
-        }
-        assert_eq!(tried, expected);
-        assert!(scenario.cluster.job(&id).unwrap().phase.is_over());
+    let mut scenario = cluster(ClusterVersion::NEWEST);
+    for name in ["a", "b", "c", "d"] {
+        add_node(&mut scenario, name, &[]);
     }
+    let id = submit_command(&mut scenario, 1, "packages.file = 'uv.lock'");
+    let mut tried = Vec::new();
+    while let Some(name) = chosen_node(&scenario, &id) {
+        scenario.apply_ok(place_workers(&id, &[(&name, 0)]));
+        tried.push(name);
+        end_worker(&mut scenario, &id, 0, ExitCause::NotStarted);
+        if has_failed_for_good(&mut scenario, &id) {
+            break;
+        }
+    }
+    assert_eq!(tried, ["a", "b", "c"]);
+    assert!(scenario.cluster.job(&id).unwrap().phase.is_over());
 }
 
 #[test]

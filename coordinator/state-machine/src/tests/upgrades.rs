@@ -60,21 +60,18 @@ fn committed_version_never_decreases() {
 }
 
 #[test]
-fn version_that_a_coordinator_does_not_support_is_rejected() {
+fn released_version_that_a_coordinator_did_not_support_is_still_rejected() {
     let mut scenario = Scenario::submitted();
-    scenario.apply_ok(coordinator(1, FUTURE_VERSION));
-    scenario.apply_ok(coordinator(2, ClusterVersion::NEWEST));
+    let (supports, needed) = (ClusterVersion(7), ClusterVersion(8));
+    scenario.apply_ok(coordinator(2, supports));
     let too_old = Rejection::ReplicaTooOld {
         replica: ReplicaId(2),
         build: "convoy test".to_owned(),
-        supports: ClusterVersion::NEWEST,
-        needed: FUTURE_VERSION,
+        supports,
+        needed,
     };
-    scenario.assert_rejected(set_version(FUTURE_VERSION), &too_old);
-    assert_eq!(
-        scenario.cluster.check_build(&set_version(FUTURE_VERSION)),
-        Ok(())
-    );
+    scenario.assert_rejected(set_version(needed), &too_old);
+    scenario.apply_ok(set_version(ClusterVersion::NEWEST));
 }
 
 #[test]

@@ -47,8 +47,8 @@ fn has_slots(cluster: &Cluster, id: &JobId) -> bool {
 }
 
 #[test]
-fn large_specs_wait_instead_of_filling_the_message_to_a_released_agent() {
-    let (mut cluster, large) = (cluster_with(offer(8)), spec_of(900_000));
+fn large_specs_wait_instead_of_filling_the_message_to_an_agent() {
+    let (mut cluster, large) = (cluster_with(offer(128)), spec_of(900_000));
     for _ in 0..5 {
         let id = submit_and_schedule(&mut cluster, &large);
         assert!(!has_slots(&cluster, &id));
@@ -102,11 +102,8 @@ fn job_that_waits_for_withheld_slots_is_not_said_to_be_too_large() {
 }
 
 #[test]
-fn large_specs_fill_all_slots_of_an_agent_that_accepts_large_messages() {
-    let mut cluster = cluster_with(NodeOffer {
-        accepts_large_messages: true,
-        ..offer(8)
-    });
+fn large_specs_fill_all_slots_of_a_small_node() {
+    let mut cluster = cluster_with(offer(8));
     for _ in 0..8 {
         let id = submit_and_schedule(&mut cluster, &spec_of(900_000));
         assert!(has_slots(&cluster, &id));
@@ -144,32 +141,4 @@ fn released_cluster_version_stores_no_fork_with_other_batches() {
         submitted,
         Err(Rejection::ClusterVersionNeeded { .. })
     ));
-}
-
-#[test]
-fn learned_timeouts_wait_for_the_cluster_version_and_for_an_agent_that_knows_them() {
-    let text = "
-        name = 'digits'
-        python.script = 'train.py'
-        training = { epochs = 1, global_batch = 8, data_shards = 4 }
-        checkpoints.folder = 'checkpoints'
-        elastic.learn_timeouts = true";
-    let learning = convoy_common::spec::JobSpec::parse(text, "digits.toml").unwrap();
-    let learning = StoredSpec::new(&learning).unwrap();
-    let submitted = Cluster::at_version(ClusterVersion(7)).apply(submission(&learning));
-    assert!(matches!(
-        submitted,
-        Err(Rejection::ClusterVersionNeeded { .. })
-    ));
-
-    for detects_hangs in [false, true] {
-        let mut cluster = cluster_with(NodeOffer {
-            detects_hangs,
-            ..offer(2)
-        });
-        let job = submit_and_schedule(&mut cluster, &learning);
-        assert_eq!(has_slots(&cluster, &job), detects_hangs);
-        let reason = status_message(&cluster, &job);
-        assert_eq!(reason.contains("supports learned timeouts"), !detects_hangs);
-    }
 }

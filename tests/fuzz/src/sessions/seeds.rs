@@ -159,10 +159,6 @@ fn hello(worker: usize, worker_ref: Option<v1::WorkerRef>) -> FromWorker {
         pid: 10 + worker as u32,
         data_address: format!("127.0.0.1:{}", 5_000 + worker),
         supports_shortcuts: true,
-        supports_encryption: true,
-        reports_stacks: true,
-        records_profiles: true,
-        saves_state: true,
         supports_spares: true,
     })
 }

@@ -158,7 +158,7 @@ impl Lab {
         let decide = |job: &Job| {
             let unix_ms = self.cluster.unix_ms();
             let command = Some(job).filter(|job| job.is_command());
-            runs::enforce_time_limit(state, job, unix_ms)
+            runs::enforce_time_limit(job, unix_ms)
                 .or_else(|| runs::decide(state, command?, unix_ms))
         };
         state.started_jobs().filter_map(decide).collect()

@@ -9,7 +9,6 @@ use convoy_consensus::ReplicaId;
 use convoy_coordinator::simulation::{Call, Redirect, coordinator_at};
 use convoy_proto::v1;
 use convoy_state_machine::Command;
-use convoy_state_machine::version::ClusterVersion;
 use tonic::{Code, Status};
 
 use super::history::AppliedCommand;
@@ -206,10 +205,7 @@ impl Client {
 impl World {
     /// Sends a client's next command, or retries its pending one.
     pub(crate) fn send_request(&mut self, id: u64) -> CheckResult {
-        let version = self.coordinators.state().version();
-        let is_too_old = (self.plan.has_own_disks && version < ClusterVersion::CHECKPOINT_COPIES)
-            || (self.plan.spares > 0 && version < ClusterVersion::SPARES);
-        let is_early = is_too_old || !self.prepare_submission();
+        let is_early = !self.prepare_submission();
         if is_early || (self.job.is_none() && id != OWNER) {
             // The cluster is not ready, or there is no job to annotate yet.
             self.enqueue(BACKOFF_US, CoordinatorEvent::SendRequest { client: id });

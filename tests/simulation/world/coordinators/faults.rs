@@ -2,7 +2,6 @@
 //! failures.
 
 use convoy_consensus::ReplicaId;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::{CoordinatorEvent, CoordinatorFault, OWNER, World};
 use crate::record::CheckResult;
@@ -10,8 +9,6 @@ use crate::world::DEAD_PEER_TIMEOUT_US;
 
 /// A crash armed on a disk operation is forced after this time.
 const FORCE_CRASH_US: u64 = 150_000;
-/// Delay before retrying a disk loss that can't be injected yet.
-const DISK_LOSS_RETRY_US: u64 = 100_000;
 
 impl World {
     pub(crate) fn start_coordinator_faults(&mut self) {
@@ -23,7 +20,6 @@ impl World {
         self.repeat_fault(plan.full_disk_every_us, CoordinatorFault::FillDisk);
         self.repeat_fault(plan.pause_every_us, CoordinatorFault::Pause);
         self.repeat_fault(plan.jump_every_us, CoordinatorFault::JumpClock);
-        self.repeat_fault(plan.upgrade_every_us, CoordinatorFault::Upgrade);
         if plan.loses_a_disk {
             let when_us = self.random.below(plan.fault_period_us);
             self.schedule_fault(when_us, CoordinatorFault::LoseDisk);
@@ -90,7 +86,6 @@ impl World {
                 self.repeat_fault(self.plan.coordinators.jump_every_us, fault);
                 self.jump_clock();
             }
-            CoordinatorFault::Upgrade => self.upgrade(),
             CoordinatorFault::StopFaults => return self.stop_coordinator_faults(),
         }
         Ok(())
@@ -265,15 +260,6 @@ impl World {
     /// run. The others must be a majority and must know the replica already; otherwise a wipe looks
     /// like a first start.
     fn lose_disk(&mut self) {
-        let version = self.coordinators.state().version();
-        let is_too_old = (self.plan.has_own_disks && version < ClusterVersion::CHECKPOINT_COPIES)
-            || (self.plan.inputs.is_some() && version < ClusterVersion::PINNED_INPUTS)
-            || (self.plan.spares > 0 && version < ClusterVersion::SPARES);
-        if is_too_old {
-            // The cluster version rises only when all members support it. Losing this member now
-            // would block the job until it is replaced, which this run never does.
-            return self.schedule_fault(DISK_LOSS_RETRY_US, CoordinatorFault::LoseDisk);
-        }
         let initial_members: Vec<u64> = (1..=self.plan.coordinators.replicas).collect();
         let id = self.random.pick(&initial_members);
         let is_known =
@@ -365,9 +351,7 @@ impl World {
             machine.disk.set_capacity(None);
             machine.disk.crash_after(None);
             machine.disk.fail_sync_after(None);
-            let is_old = machine.supported_version < ClusterVersion::NEWEST;
-            machine.supported_version = ClusterVersion::NEWEST;
-            if is_old || machine.disk.has_crashed() {
+            if machine.disk.has_crashed() {
                 machine.crash(true);
                 self.disconnect_peers(id);
             }

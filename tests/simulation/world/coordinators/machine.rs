@@ -10,7 +10,6 @@ use convoy_consensus::{Replica, ReplicaConfig, ReplicaError, ReplicaId};
 use convoy_coordinator::simulation::{Coordinator, CoordinatorFailure, SnapshotInProgress};
 use convoy_journal::{Journal, JournalError, SimulatedDisk, SnapshotMeta};
 use convoy_state_machine::time::MonotonicTime;
-use convoy_state_machine::version::ClusterVersion;
 
 use super::clients::PendingCall;
 use super::plan::CoordinatorsPlan;
@@ -33,8 +32,6 @@ pub(crate) struct Machine {
     pub(crate) fails_syncs: bool,
     /// Bytes truncated from the log tail at the last start.
     pub(crate) torn_bytes: u64,
-    /// The newest cluster version that the installed build knows.
-    pub(crate) supported_version: ClusterVersion,
     /// Number of times the process has started.
     pub(crate) incarnation: u64,
     /// Identifies the data folder. Set at the first start.
@@ -55,8 +52,8 @@ pub(crate) struct CoordinatorProcess {
     /// When the scheduled `Idle` event is due.
     pub(crate) idle_at_us: u64,
     pub(crate) pending_calls: Vec<PendingCall>,
-    /// By peer id: its incarnation at the last handshake, and whether it was accepted.
-    pub(crate) handshakes: BTreeMap<u64, (u64, bool)>,
+    /// By peer id: its incarnation at the last handshake.
+    pub(crate) handshakes: BTreeMap<u64, u64>,
     /// A snapshot being written to disk.
     pub(crate) pending_snapshot: Option<SnapshotInProgress<SimulatedDisk>>,
 }
@@ -83,7 +80,6 @@ impl Machine {
         let disk = SimulatedDisk::new(plan.seed.wrapping_mul(31).wrapping_add(id));
         let settings = &plan.coordinators;
         disk.set_latency(settings.write_us, settings.sync_us);
-        let is_old = settings.upgrade_every_us.is_some();
         Self {
             id,
             disk,
@@ -93,11 +89,6 @@ impl Machine {
             torn_bytes: 0,
             is_full: false,
             fails_syncs: false,
-            supported_version: if is_old {
-                ClusterVersion::FIRST
-            } else {
-                ClusterVersion::NEWEST
-            },
             incarnation: 0,
             storage_id: 0,
             process: None,
@@ -145,7 +136,7 @@ impl Machine {
         replica.set_mutation(plan.mutation.and_then(|mutation| mutation.as_raft()));
         let applied = replica.applied();
         let timings = plan.timings();
-        match Coordinator::new(replica, &start, self.supported_version, timings) {
+        match Coordinator::new(replica, &start, timings) {
             Ok(coordinator) => {
                 self.process = Some(CoordinatorProcess {
                     coordinator,

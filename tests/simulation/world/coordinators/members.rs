@@ -3,9 +3,9 @@
 
 use convoy_consensus::{ReplicaId, Replicas, Role};
 
+use super::World;
 use super::clients::PendingCall;
 use super::machine::Machine;
-use super::{CoordinatorFault, World};
 use crate::record::CheckResult;
 
 /// Maximum number of coordinators that join in one run.
@@ -117,24 +117,5 @@ impl World {
     fn was_member(&self, id: u64) -> bool {
         let mut known_peers = self.coordinators.known_peers.iter();
         known_peers.any(|(observer, _)| *observer == id)
-    }
-
-    /// Restarts the next outdated coordinator with the new build.
-    pub(crate) fn upgrade(&mut self) {
-        let newest = convoy_state_machine::version::ClusterVersion::NEWEST;
-        let mut machines = self.coordinators.machines.values_mut();
-        let Some(machine) = machines.find(|machine| machine.supported_version < newest) else {
-            return;
-        };
-        machine.supported_version = newest;
-        let (id, is_running) = (machine.id, machine.process.is_some());
-        self.cover("coordinators upgraded");
-        if is_running {
-            self.crash(id, false);
-        }
-        self.repeat_fault(
-            self.plan.coordinators.upgrade_every_us,
-            CoordinatorFault::Upgrade,
-        );
     }
 }

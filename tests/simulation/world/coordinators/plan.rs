@@ -42,8 +42,6 @@ pub(crate) struct CoordinatorsPlan {
     pub(crate) loses_a_disk: bool,
     pub(crate) pause_every_us: Option<u64>,
     pub(crate) jump_every_us: Option<u64>,
-    /// If set, all coordinators start on an old build and are upgraded one by one.
-    pub(crate) upgrade_every_us: Option<u64>,
     /// Number of clients in addition to the job's owner.
     pub(crate) clients: u64,
     /// Maximum time between a response and the client's next command.
@@ -113,7 +111,6 @@ impl CoordinatorsPlan {
             loses_a_disk: random.chance(150),
             pause_every_us: maybe_between(random, 200, 200_000, 2_000_000),
             jump_every_us: maybe_between(random, 200, 200_000, 2_000_000),
-            upgrade_every_us: maybe_between(random, 150, 50_000, 600_000),
             clients: random.between(1, 4),
             think_us: random.pick(&[2_000, 15_000, 60_000]),
         }
@@ -148,13 +145,12 @@ impl CoordinatorsPlan {
     }
 
     /// Each function disables one kind of fault.
-    const FAULT_DISABLERS: [fn(&mut Self); 15] = [
+    const FAULT_DISABLERS: [fn(&mut Self); 14] = [
         |plan| plan.members_every_us = None,
         |plan| plan.transfer_every_us = None,
         |plan| plan.full_disk_every_us = None,
         |plan| plan.pause_every_us = None,
         |plan| plan.jump_every_us = None,
-        |plan| plan.upgrade_every_us = None,
         |plan| plan.loses_a_disk = false,
         |plan| plan.network.partition_every_us = None,
         |plan| plan.network.loss_permille = 0,

@@ -219,7 +219,7 @@ impl World {
         self.check_leadership(to)
     }
 
-    /// Performs the handshake once per pair of processes. Returns whether `to` accepts `from`.
+    /// Performs the handshake once per pair of processes. Returns whether `to` is running.
     fn handshake(&mut self, from: u64, to: u64) -> bool {
         let Some(sender) = self.coordinators.machines.get(&from) else {
             return false;
@@ -235,19 +235,12 @@ impl World {
         let Some(process) = &mut machine.process else {
             return false;
         };
-        let previous = process.handshakes.get(&from);
-        if let Some((_, is_accepted)) = previous.filter(|(previous, _)| *previous == incarnation) {
-            return *is_accepted;
+        if let Some(introduction) = introduction
+            && process.handshakes.insert(from, incarnation) != Some(incarnation)
+        {
+            process.coordinator.accept_introduction(introduction, now);
         }
-        let Some(introduction) = introduction else {
-            return true;
-        };
-        let is_accepted = process.coordinator.accept_introduction(introduction, now);
-        process.handshakes.insert(from, (incarnation, is_accepted));
-        if !is_accepted {
-            self.cover("old builds refused");
-        }
-        is_accepted
+        true
     }
 
     fn on_message_rejected(&mut self, from: u64, to: u64, error: &MessageError) -> CheckResult {

@@ -57,7 +57,7 @@ struct ChildProcess {
 
 impl Agent {
     /// With `copies`, the agent advertises checkpoint copying at a placeholder address.
-    pub(crate) fn hello(&self, slots: u32, copies: bool, verifies_copies: bool) -> Report {
+    pub(crate) fn hello(&self, slots: u32, copies: bool) -> Report {
         let copies_address = copies.then(|| "127.0.0.1:1".to_owned());
         Report::Hello(v1::AgentHello {
             protocol_version: PROTOCOL_VERSION,
@@ -67,7 +67,6 @@ impl Agent {
             slots,
             advertised_host: "127.0.0.1".to_owned(),
             copies_address: copies_address.unwrap_or_default(),
-            verifies_copies,
             ..v1::AgentHello::default()
         })
     }
@@ -234,8 +233,8 @@ impl World {
                 self.perform_agent_actions(process, actions);
                 self.exit_if_drained(process);
             }
-            Directive::Welcome(welcome) => {
-                agent.drain.on_welcome(welcome.lets_go);
+            Directive::Welcome(_) => {
+                agent.drain.on_welcome();
                 self.report_inputs(process, true);
             }
             Directive::Shutdown(v1::Shutdown { reason }) => panic!("nobody shuts down: {reason}"),
@@ -246,7 +245,8 @@ impl World {
             Directive::Revocations(_) => panic!("nobody has a certificate"),
             Directive::ClearFaults(_) => panic!("no agent reports a fault"),
             Directive::ReportStacks(_) => panic!("no command is watched"),
-            Directive::DeleteAbandonedSlices(_) => panic!("no agent offers to delete slices"),
+            // The simulated disks have room for abandoned slices.
+            Directive::DeleteAbandonedSlices(_) => {}
             Directive::Clean(_) => panic!("nobody removes jobs"),
             Directive::Disturb(_) => panic!("nobody asks for chaos"),
             Directive::VerifyCopies(request) => self.verify_copies(process, request),

@@ -6,7 +6,6 @@ use convoy_common::ids::{Generation, Phase, WorkerRef};
 use convoy_membership::Report;
 use convoy_state_machine::command::AgentRef;
 use convoy_state_machine::starts::{MAX_FAILED_STARTS, MAX_INTERRUPTED_STARTS};
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult, Rejection};
 
 use super::checks::JobChecker;
@@ -84,12 +83,10 @@ impl World {
     }
 
     /// Injects a random fault from the plan. Holds off while a lost worker would fail the job:
-    /// before it trains, and before the cluster version supports elasticity.
+    /// before it trains.
     pub(crate) fn inject_fault(&mut self) -> CheckResult {
-        let tolerates_losses = self.coordinators.state().version() >= ClusterVersion::ELASTIC_JOBS;
         let is_eligible = self.is_training() || self.allows_staging_faults();
-        if self.faults_stopped() || !is_eligible || !tolerates_losses || self.plan.faults.is_empty()
-        {
+        if self.faults_stopped() || !is_eligible || self.plan.faults.is_empty() {
             return Ok(());
         }
         let fault = self.random.pick(&self.plan.faults);

@@ -20,8 +20,7 @@ const MAX_PEER_WAIT_US: u64 = 15_000_000;
 const HANG_LOCATION: &str = "toy.py, line 7";
 
 impl World {
-    /// Makes a random worker hang. Only one hangs at a time, since an older worker is evicted only
-    /// if peers wait for it.
+    /// Makes a random worker hang. Only one hangs at a time.
     pub(crate) fn inject_hang(&mut self) {
         if self.workers.values().any(|worker| worker.replica.hangs) {
             return;
@@ -59,6 +58,15 @@ impl World {
             HANG_LOCATION.clone_into(&mut stack.location);
         }
         let heartbeat = convoy_wire::stacks::heartbeat(vec![stack]);
+        self.send_report(process, ToCoordinator::Worker(Report::Heartbeat(heartbeat)));
+    }
+
+    /// Answers a request for a last save, which simulated workers can't write.
+    pub(crate) fn report_no_state(&mut self, process: u64) {
+        let heartbeat = convoy_proto::v1::Heartbeat {
+            saved_step: Some(0),
+            ..Default::default()
+        };
         self.send_report(process, ToCoordinator::Worker(Report::Heartbeat(heartbeat)));
     }
 

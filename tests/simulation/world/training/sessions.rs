@@ -172,15 +172,12 @@ impl World {
             (state.session, state.is_open) = (Some(id), false);
         }
         let copies = self.plan.has_own_disks || self.plan.inputs.is_some();
-        // Agents of earlier releases can't complete a copy left unfinished by a second writer.
-        let verifies =
-            self.plan.replaced_disks == 0 || self.plan.workers > 1 || process.is_multiple_of(2);
         let hello = match self.agents.get(&process) {
-            Some(agent) => ToCoordinator::Agent(agent.hello(self.plan.slots, copies, verifies)),
+            Some(agent) => ToCoordinator::Agent(agent.hello(self.plan.slots, copies)),
             None => match self.workers.get(&process) {
                 Some(worker) => {
                     let is_current_release = self.plan.old_node != Some(node);
-                    ToCoordinator::Worker(worker.hello(process, is_current_release, &self.plan))
+                    ToCoordinator::Worker(worker.hello(process, is_current_release))
                 }
                 None => return,
             },

@@ -137,7 +137,6 @@ impl World {
                 .map(|task| (task.job.clone(), task.staging.clone()))
                 .collect(),
             failed: store.repair_error.clone(),
-            copies_job_files: self.plan.replaced_disks > 0,
             copied: store.copied.clone(),
             copy_cost: None,
         };

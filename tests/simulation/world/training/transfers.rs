@@ -10,7 +10,6 @@ use convoy_common::ids::WorkerRef;
 use convoy_common::inputs::Digest;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::Node;
-use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Command, CommandResult, Outcome};
 
 use super::World;
@@ -62,14 +61,13 @@ impl TransferHistory {
 }
 
 impl World {
-    /// Uploads the job's input once the cluster supports it. Returns whether the job can be
+    /// Uploads the job's input once all agents run. Returns whether the job can be
     /// submitted.
     pub(crate) fn prepare_submission(&mut self) -> bool {
         let (Some(plan), None) = (self.plan.inputs, self.stores.history.submitted_us) else {
             return true;
         };
-        let supports_pins = self.coordinators.state().version() >= ClusterVersion::PINNED_INPUTS;
-        if !supports_pins || (self.agents.len() as u64) < self.plan.nodes {
+        if (self.agents.len() as u64) < self.plan.nodes {
             return false;
         }
         self.stores.history.submitted_us = Some(self.now_us);

@@ -16,7 +16,7 @@ use convoy_wire::MalformedMessage;
 
 use super::agents::pid;
 use super::faults::ExitKind;
-use super::plan::{Mutation, Plan};
+use super::plan::Mutation;
 use super::replicas::{Activity, Group, Replica, ReplicaCommand};
 use super::sessions::ToCoordinator;
 use super::storage::{SliceFile, SliceName};
@@ -95,7 +95,7 @@ impl Worker {
         }
     }
 
-    pub(crate) fn hello(&self, process: u64, is_current_release: bool, plan: &Plan) -> Report {
+    pub(crate) fn hello(&self, process: u64, is_current_release: bool) -> Report {
         Report::Hello(v1::WorkerHello {
             protocol_version: PROTOCOL_VERSION,
             build: "toy".to_owned(),
@@ -104,12 +104,6 @@ impl Worker {
             data_address: format!("127.0.0.1:{}", 1_024 + process % 60_000),
             supports_spares: is_current_release,
             supports_shortcuts: is_current_release,
-            supports_encryption: is_current_release,
-            records_profiles: false,
-            saves_state: false,
-            // Elsewhere they play older workers, whose hangs may end by themselves.
-            reports_stacks: plan.hanging_step.is_some()
-                && plan.mutation != Some(Mutation::HangsNeedAWaitingPeer),
         })
     }
 }
@@ -173,7 +167,9 @@ impl World {
         let directive = message.directive.expect("coordinators say something");
         let instruction = parse_instruction(directive, Ok::<_, MalformedMessage>);
         match instruction.expect("coordinators make sense") {
-            Instruction::Welcome | Instruction::RecordProfile(_) | Instruction::SaveState(_) => {
+            Instruction::Welcome | Instruction::RecordProfile(_) => Ok(()),
+            Instruction::SaveState(_) => {
+                self.report_no_state(process);
                 Ok(())
             }
             Instruction::ReportStacks => {
@@ -370,7 +366,8 @@ impl World {
             moves: replica.wait_id,
             reductions: replica.reductions,
             is_ring_encrypted: false,
-            waits_for_disk: false,
+            // The leader then ends no hang for which no peer waits.
+            waits_for_disk: self.plan.mutation == Some(Mutation::HangsNeedAWaitingPeer),
             step_times: None,
             ..Default::default()
         };

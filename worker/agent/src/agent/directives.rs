@@ -9,18 +9,11 @@ use super::{Agent, ShutdownCause};
 impl Agent {
     pub(super) async fn handle_directive(&mut self, directive: Directive) {
         match directive {
-            Directive::Welcome(v1::Welcome {
-                term,
-                lets_go: supports_release,
-                orders_inputs,
-                restarts_workers,
-                ..
-            }) => {
+            Directive::Welcome(v1::Welcome { term, .. }) => {
                 self.persist_cluster().await;
                 tracing::debug!(term, "welcome");
-                self.leader_restarts_workers = restarts_workers;
-                self.drain.on_welcome(supports_release);
-                self.on_inputs_welcome(orders_inputs).await
+                self.drain.on_welcome();
+                self.report_inputs().await
             }
             Directive::Inputs(orders) => self.handle_input_orders(orders),
             Directive::Desired(desired) => self.handle_desired_workers(desired).await,

@@ -15,8 +15,6 @@ use crate::inputs::Inputs;
 /// The input store and its reporting state.
 pub(super) struct InputState {
     pub(super) inputs: Arc<Inputs>,
-    /// False for an older leader, which would reject input reports.
-    pub(super) leader_accepts_reports: bool,
     latest_report: Option<InputReport>,
 }
 
@@ -27,19 +25,12 @@ impl InputState {
         tokio::spawn(Arc::clone(&inputs).report_loop(report));
         Self {
             inputs,
-            leader_accepts_reports: false,
             latest_report: None,
         }
     }
 }
 
 impl Agent {
-    pub(super) async fn on_inputs_welcome(&mut self, leader_supports_inputs: bool) {
-        self.input_state.leader_accepts_reports = leader_supports_inputs;
-        self.input_state.inputs.on_welcome(leader_supports_inputs);
-        self.report_inputs().await
-    }
-
     pub(super) async fn on_inputs_changed(&mut self, report: InputReport) {
         self.input_state.latest_report = Some(report);
         self.report_inputs().await
@@ -54,10 +45,8 @@ impl Agent {
         }
     }
 
-    async fn report_inputs(&self) {
-        if self.input_state.leader_accepts_reports
-            && let Some(report) = &self.input_state.latest_report
-        {
+    pub(super) async fn report_inputs(&self) {
+        if let Some(report) = &self.input_state.latest_report {
             self.report(Report::Inputs(wire::report(report))).await;
         }
     }

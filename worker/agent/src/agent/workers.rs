@@ -80,9 +80,8 @@ impl Agent {
         // A sandboxed worker that gets access to all of the node's GPUs must later be restarted
         // between two steps to give it up. A job that runs an arbitrary command has no steps, so
         // it never gets that access.
-        let may_use_whole_node = self.leader_restarts_workers
-            && assignment.rendezvous.is_none()
-            && self.has_whole_node(&assignment);
+        let may_use_whole_node =
+            assignment.rendezvous.is_none() && self.has_whole_node(&assignment);
         // Only a job that runs an arbitrary command has a rendezvous.
         if assignment.rendezvous.is_some() {
             self.supervisors

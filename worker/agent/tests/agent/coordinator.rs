@@ -69,7 +69,6 @@ impl Agents for Service {
         session
             .send(Directive::Welcome(v1::Welcome {
                 coordinators: Vec::new(),
-                orders_inputs: false,
                 slowdown: 1,
                 term: 1,
                 ..Default::default()
@@ -143,6 +142,16 @@ impl Session {
     }
 
     pub(crate) async fn set_workers(&self, workers: Vec<v1::Assignment>) {
+        let order = |assignment: &v1::Assignment| v1::JobInputOrder {
+            job_id: assignment.worker.clone().unwrap_or_default().job_id,
+            ..Default::default()
+        };
+        let jobs = workers.iter().map(order).collect();
+        self.send(Directive::Inputs(v1::InputOrders {
+            jobs,
+            ..Default::default()
+        }))
+        .await;
         let departing = Vec::new();
         self.send(Directive::Desired(v1::DesiredWorkers {
             workers,
@@ -163,7 +172,7 @@ impl Session {
                 Some(Report::Heartbeat(v1::Heartbeat {
                     load: Some(load), ..
                 })) => return load,
-                Some(Report::Heartbeat(_)) => {}
+                Some(Report::Heartbeat(_) | Report::Inputs(_)) => {}
                 report => self.buffered.extend(report),
             }
         }
@@ -182,12 +191,13 @@ impl Session {
                         return withheld;
                     }
                 }
+                Some(Report::Inputs(_)) => {}
                 report => self.buffered.extend(report),
             }
         }
     }
 
-    /// The next report other than a heartbeat, or `None` when the session ends.
+    /// The next report other than a heartbeat or one about inputs, or `None` when the session ends.
     pub(crate) async fn report(&mut self) -> Option<Report> {
         match self.buffered.pop_front() {
             Some(buffered) => Some(buffered),
@@ -202,7 +212,7 @@ impl Session {
                 .await
                 .expect("no report came");
             match message.ok().flatten()?.report {
-                Some(Report::Heartbeat(_)) => {}
+                Some(Report::Heartbeat(_) | Report::Inputs(_)) => {}
                 report => return Some(report.expect("a report of a known kind")),
             }
         }

@@ -170,15 +170,11 @@ async fn agent_leaves_when_the_coordinator_is_gone_for_good() {
 #[tokio::test]
 async fn rejected_agent_logs_the_reason_and_exits() {
     let coordinator = Coordinator::start().await;
-    coordinator.reject_all(Status::failed_precondition(
-        "protocol version 2 is spoken here, not 1",
-    ));
+    coordinator.reject_all(Status::failed_precondition("the node has too many slots"));
     let agent = Agent::start(&coordinator);
     assert_eq!(agent.exit().await.message, "exit code 1");
     assert!(
-        agent
-            .log()
-            .contains("protocol version 2 is spoken here, not 1"),
+        agent.log().contains("the node has too many slots"),
         "{}",
         agent.log()
     );

@@ -69,10 +69,9 @@ impl<T: Copy + Ord + Add<Duration, Output = T>> Drain<T> {
         }
     }
 
-    /// Handles the start of a session. The agent waits to be released only if the coordinator
-    /// supports that, since an older one would never release it.
-    pub fn on_welcome(&mut self, supports_release: bool) {
-        self.is_needed = supports_release;
+    /// Handles the start of a session, whose leader must release the agent anew.
+    pub fn on_welcome(&mut self) {
+        self.is_needed = true;
     }
 
     /// Records the coordinator's decision on whether the agent may exit.
@@ -210,7 +209,7 @@ mod tests {
     #[test]
     fn agent_exits_once_it_is_draining_idle_and_released() {
         let mut drain = Drain::new(MINUTE, Duration::ZERO);
-        drain.on_welcome(true);
+        drain.on_welcome();
         drain.on_release(true);
         assert_eq!(drain.exit_reason(false), None, "nobody told it to go");
         drain.start("it was told to", Duration::ZERO);
@@ -224,13 +223,13 @@ mod tests {
         drain.start("it was told to", Duration::ZERO);
         let is_needed = |drain: &Drain<Duration>| drain.exit_reason(false).is_none();
         assert!(is_needed(&drain), "nobody has said anything yet");
-        drain.on_welcome(true);
+        drain.on_welcome();
         drain.on_release(false);
         assert!(is_needed(&drain));
         drain.on_release(true);
         assert!(!is_needed(&drain));
-        drain.on_welcome(false);
-        assert!(!is_needed(&drain), "older coordinators never let it go");
+        drain.on_welcome();
+        assert!(is_needed(&drain), "a new leader has not released it");
     }
 
     #[test]

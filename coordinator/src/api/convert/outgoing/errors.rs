@@ -13,7 +13,7 @@ use crate::leader::LeaderError;
 const MAX_ENCODED_BYTES: usize = 1 << 10;
 
 /// Maps an error of the leader loop to a gRPC status, whose code tells clients whether to retry.
-/// Its message is complete, since released clients ignore the diagnostic and a long one is omitted.
+/// Its message is complete, since a long diagnostic is omitted.
 pub(in crate::api) fn status(error: &LeaderError) -> Status {
     let mut status = plain_status(error);
     let Some(diagnostic) = error.diagnostic() else {
@@ -62,9 +62,7 @@ fn plain_status(error: &LeaderError) -> Status {
         LeaderError::FaultNotSent { .. } => Status::aborted(text),
         LeaderError::Replaced { .. } | LeaderError::DuplicateAgent { .. } => Status::aborted(text),
         LeaderError::State(_)
-        | LeaderError::KeyTooNew(_)
         | LeaderError::NodeHasLastFiles { .. }
-        | LeaderError::Protocol { .. }
         | LeaderError::MembershipChange(_)
         | LeaderError::NodeUnreachable { .. }
         | LeaderError::FaultNotInjected { .. }

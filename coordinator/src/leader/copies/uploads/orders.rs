@@ -53,7 +53,6 @@ impl<L: Log> Leader<L> {
             let order = self.copies.uploads.planner.order_mut(&node);
             let agent = self.sessions.agent(&node);
             if let (Some(order), Some(agent)) = (order, agent)
-                && agent.cancels_uploads
                 && !order.is_cancelled
             {
                 order.is_cancelled = agent.outbound.send(AgentDirective::CancelUpload).is_ok();

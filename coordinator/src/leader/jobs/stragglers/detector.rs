@@ -69,9 +69,6 @@ pub(super) struct Window<'a> {
     timings: Vec<Timing<'a>>,
     /// The owners whose totals stood still, e.g. while they filled a cache. They are not judged.
     unmeasured: Vec<&'a Member>,
-    /// Set if some worker runs an older build that reports no totals. All times are then the
-    /// workers' own recent averages, which are good enough for warnings but not for replacements.
-    is_estimate: bool,
     median_us: u64,
     /// The job's generation at the end of the window.
     generation: Generation,
@@ -150,12 +147,11 @@ impl Window<'_> {
 
 impl StragglerDetector {
     /// Starts the next window if one is due. Returns the one that ended, if all owners of data
-    /// shards had reported before it. `is_old` is whether a worker's build may lack totals.
+    /// shards had reported before it.
     pub(super) fn measure<'a>(
         &mut self,
         job: &'a Job,
         activities: &ActivityTracker,
-        is_old: impl Fn(&WorkerRef) -> bool,
         step: StepIndex,
         now: MonotonicTime,
     ) -> Option<Window<'a>> {
@@ -172,21 +168,12 @@ impl StragglerDetector {
         // The latest activities end this window and are the baselines of the next. From here on,
         // `starts` has the start of this window and `self.baselines` its end.
         let starts = std::mem::replace(&mut self.baselines, latest.collect());
-        let lacks_totals = |member: &Member| {
-            let end = self.baselines.get(&member.worker);
-            end.is_some_and(|end| end.computed_shards == 0) && is_old(&member.worker)
-        };
-        let is_estimate = job.active_members().any(lacks_totals);
         let min_us = activities.min_shard_us();
         let (mut timings, mut unmeasured) = (Vec::new(), Vec::new());
         for member in job.active_members() {
             let worker = &member.worker;
             let (start, end) = (starts.get(worker)?, self.baselines.get(worker)?);
-            let mut shard_us = shard_us_between(start, end);
-            // Use the worker's own average instead of the totals, so that all times are comparable.
-            if is_estimate && (shard_us.is_some() || lacks_totals(member)) {
-                shard_us = (end.shard_us > 0).then_some(end.shard_us);
-            }
+            let shard_us = shard_us_between(start, end);
             let data_us = end.step_times.unwrap_or_default().data_us / member.shards.len() as u64;
             match shard_us {
                 Some(shard_us) => timings.push(Timing {
@@ -204,7 +191,6 @@ impl StragglerDetector {
             median_us: timings.get(timings.len() / 2)?.shard_us,
             timings,
             unmeasured,
-            is_estimate,
             step_us: elapsed_ms.saturating_mul(1_000) / steps,
         })
     }
@@ -278,13 +264,7 @@ impl StragglerDetector {
             // In an earlier generation, the worker may have been slow with other data shards.
             let is_due = timing.since == window.generation
                 && self.suspects[&timing.member.worker].score == REPLACEMENT_SCORE;
-            if window.is_estimate {
-                self.keep(
-                    window,
-                    &[index],
-                    "some of the job's workers run an older release",
-                );
-            } else if is_futile {
+            if is_futile {
                 self.keep(window, &[index], "earlier replacements did not help");
             } else if is_due {
                 indexes.push(index);

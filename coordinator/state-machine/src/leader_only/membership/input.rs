@@ -43,7 +43,7 @@ pub struct Candidate {
     pub numerics: Option<NumericsClass>,
     /// The time per data shard of this worker or of the process that it replaces; 0 if unknown.
     pub shard_us: u64,
-    /// False for older builds, whose groups must give every member a data shard.
+    /// False for a script whose spec asks for no spares. Every member then needs a data shard.
     pub supports_spares: bool,
     /// See [`crate::Cluster::leave_reason`].
     pub is_leaving: bool,

@@ -36,15 +36,7 @@ impl WaitReason {
                     JobKind::Training => "shorten env or training.class_weights",
                     JobKind::Command(_) => "shorten the command's arguments or variables",
                 })
-                .hint("or upgrade the agents and coordinators, or add a node with fewer slots"),
-            Self::UnknownTimeouts => warning(Code::NO_MATCHING_NODE)
-                .hint("upgrade Convoy on a node")
-                .hint(match job.kind() {
-                    JobKind::Training => {
-                        "or submit it again with --set elastic.learn_timeouts=false"
-                    }
-                    JobKind::Command(_) => "or submit it again without --watch",
-                }),
+                .hint("or add a node with fewer slots"),
             Self::Fragmented {
                 slots_per_worker,
                 largest,

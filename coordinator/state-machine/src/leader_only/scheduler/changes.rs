@@ -18,7 +18,6 @@ use crate::cluster::Cluster;
 use crate::command::{Command, Resize};
 use crate::job::{Job, JobPhase};
 use crate::text::pluralize;
-use crate::version::ClusterVersion;
 
 /// Limits a plan so that computing and committing it does not stall Raft. The next plan does the
 /// rest.
@@ -56,20 +55,18 @@ pub(super) fn commands<'a>(
     let in_order = order.iter().map(|index| &claims[*index]);
     let mut gaining: Vec<&Claim<'a>> = in_order.filter(|claim| claim.gains()).collect();
     let mut commands = Vec::new();
-    if cluster.version() >= ClusterVersion::SCHEDULING {
-        let shrunk = claims
-            .iter()
-            .filter(|claim| !claim.is_queued)
-            .filter_map(|claim| builder.shrink(claim, &gaining));
-        let stranded = claims
-            .iter()
-            .filter(|claim| claim.is_queued && claim.needed == 0);
-        // A queued claim has `needed == 0` if it can't use any slot.
-        // Readmit queued jobs that can't use any slot. They then wait like jobs that lost their
-        // workers, and so start to search for other hardware.
-        let stranded = stranded.filter_map(|claim| readmit(claim.job, 0));
-        commands.extend(shrunk.chain(stranded).take(MAX_COMMANDS));
-    }
+    let shrunk = claims
+        .iter()
+        .filter(|claim| !claim.is_queued)
+        .filter_map(|claim| builder.shrink(claim, &gaining));
+    let stranded = claims
+        .iter()
+        .filter(|claim| claim.is_queued && claim.needed == 0);
+    // A queued claim has `needed == 0` if it can't use any slot.
+    // Readmit queued jobs that can't use any slot. They then wait like jobs that lost their
+    // workers, and so start to search for other hardware.
+    let stranded = stranded.filter_map(|claim| readmit(claim.job, 0));
+    commands.extend(shrunk.chain(stranded).take(MAX_COMMANDS));
     // Serve higher levels first, and within a level starts before growth. A start must not take the
     // slots of a higher level just because its own are not free yet: the next plan would pause it
     // again.
@@ -204,8 +201,7 @@ impl CommandBuilder<'_, '_> {
     fn oversize_reason(&self, job: &Job) -> String {
         // If the job was not scaled down, its extra worker was meant to take over from a slow
         // worker that has since recovered.
-        let was_scaled = self.cluster.version() < ClusterVersion::STRAGGLERS
-            || job.scheduling.resized_unix_ms.is_none()
+        let was_scaled = job.scheduling.resized_unix_ms.is_none()
             || job.active_members().count() > job.max_workers as usize;
         if was_scaled {
             return format!("it was scaled to {}", job.worker_range());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use convoy_common::ids::{NodeId, SlotIndex};
-use convoy_common::limits::{MAX_ASSIGNMENT_BYTES, MAX_MESSAGE_BYTES, MAX_SLOTS};
+use convoy_common::limits::{MAX_AGENT_MESSAGE_BYTES, MAX_ASSIGNMENT_BYTES, MAX_SLOTS};
 use convoy_common::scheduling::{CPU_LABEL, GPU_LABEL};
 
 use super::reserved::NodeSlot;
@@ -29,19 +29,14 @@ pub(super) fn kind(node: &Node) -> HardwareKind<'_> {
 pub(super) fn message_bytes_per_slot(job: &Job) -> usize {
     let per_worker = job.spec.json().len() + MAX_ASSIGNMENT_BYTES;
     let per_slot = per_worker.div_ceil(job.spec.slots_per_worker() as usize);
-    let fits_everywhere = MAX_MESSAGE_BYTES / MAX_SLOTS as usize;
+    let fits_everywhere = MAX_AGENT_MESSAGE_BYTES / MAX_SLOTS as usize;
     per_slot.max(fits_everywhere).next_power_of_two()
 }
 
 /// Whether the job's spec is small enough for the node. Each slot has an equal part of the message,
 /// so that large specs never keep other jobs off a node.
 pub(super) fn fits_in_message(job: &Job, node: &Node) -> bool {
-    message_bytes_per_slot(job) * node.offer.slots as usize <= node.offer.max_message_bytes()
-}
-
-/// Whether the node's agent knows the job's `elastic.learn_timeouts` or `command.watch`.
-pub(super) fn knows_timeouts(job: &Job, node: &Node) -> bool {
-    !job.spec.learns_timeouts() || node.offer.detects_hangs
+    message_bytes_per_slot(job) * node.offer.slots as usize <= MAX_AGENT_MESSAGE_BYTES
 }
 
 /// One job's placement constraints.
@@ -115,7 +110,6 @@ impl<'a> NodeFilter<'a> {
         job.exclusion(id).is_none()
             && node.offer.slots >= job.spec.slots_per_worker()
             && fits_in_message(job, node)
-            && knows_timeouts(job, node)
             && job.may_run_on(node)
             && (!self.keeps_nodes || home_nodes(job).any(|home| home == id))
             && job.request.matches(&node.offer.labels)

@@ -280,7 +280,6 @@ struct ConstraintKey<'a> {
     labels: &'a BTreeMap<String, String>,
     slots_per_worker: u32,
     message_bytes_per_slot: usize,
-    learns_timeouts: bool,
     /// See [`NodeFilter::keeps_nodes`].
     nodes_of: Option<&'a JobId>,
 }
@@ -297,7 +296,6 @@ impl<'a> Constraints<'a> {
             labels: &job.request.required_labels,
             slots_per_worker: job.spec.slots_per_worker(),
             message_bytes_per_slot: message_bytes_per_slot(job),
-            learns_timeouts: job.spec.learns_timeouts(),
             nodes_of: filter.keeps_nodes.then_some(&job.id),
         };
         // Fast path: consecutive jobs usually have no constraints or, like the jobs of a sweep, the

@@ -8,7 +8,7 @@ use convoy_common::scheduling::UV_LABEL;
 use convoy_common::units::{short_list, size};
 
 use super::Plan;
-use super::fit::{NodeFilter, fits_in_message, knows_timeouts};
+use super::fit::{NodeFilter, fits_in_message};
 use super::replacements::replacement_slots;
 use crate::cluster::Cluster;
 use crate::job::Job;
@@ -60,8 +60,6 @@ pub enum WaitReason {
     NoUv,
     /// No node's agent can be sent a spec of this size for each of its slots.
     SpecTooLarge { bytes: u64 },
-    /// No node's agent knows the job's `elastic.learn_timeouts` or `command.watch`.
-    UnknownTimeouts,
     /// Enough slots are free, but not on one kind of hardware.
     MixedHardware { wanted: u32 },
     /// Each worker needs several slots on one node, and too few nodes have enough free.
@@ -159,9 +157,6 @@ impl fmt::Display for WaitReason {
                 "waiting for a node that accepts a spec of {}",
                 size(*bytes)
             ),
-            Self::UnknownTimeouts => {
-                f.write_str("waiting for a node whose agent supports learned timeouts")
-            }
             Self::MixedHardware { wanted } => write!(
                 f,
                 "waiting for {} on one kind of hardware",
@@ -352,9 +347,6 @@ fn no_nodes_reason(cluster: &Cluster, job: &Job, wanted: u32) -> WaitReason {
             WaitReason::SpecTooLarge {
                 bytes: job.spec.json().len() as u64,
             }
-        }
-        Some(_) if !labelled().any(|(_, node)| knows_timeouts(job, node)) => {
-            WaitReason::UnknownTimeouts
         }
         Some(_) => WaitReason::Excluded { wanted },
     }

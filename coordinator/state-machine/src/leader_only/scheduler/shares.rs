@@ -19,7 +19,6 @@ use super::ungranted::{Entitlement, UngrantedSlots};
 use crate::cluster::Cluster;
 use crate::job::Job;
 use crate::text::saturating_u32;
-use crate::version::ClusterVersion;
 
 /// The result of an allocation, besides the grants stored in the claims.
 #[derive(Debug)]
@@ -99,8 +98,6 @@ pub(super) fn allocate<'a>(
             slots[pool] = slots[pool].saturating_sub(job.spec.slots_per_worker());
         }
     }
-    // Clusters of older versions can't take slots from a job.
-    let lacks_preemption = cluster.version() < ClusterVersion::SCHEDULING;
     let mut users = users(cluster, claims);
     let ungranted = UngrantedSlots::new(claims, &slots);
     let mut allocator = Allocator {
@@ -110,9 +107,7 @@ pub(super) fn allocate<'a>(
         ungranted,
         order: Vec::new(),
     };
-    allocator.protect(&mut users, |job| {
-        lacks_preemption || !job.is_preemptible() || cannot_save(job)
-    });
+    allocator.protect(&mut users, |job| !job.is_preemptible() || cannot_save(job));
     allocator.serve(&mut users, Level::Quota);
     for priority in Priority::ALL {
         allocator.serve(&mut users, Level::Priority(priority));

@@ -49,7 +49,11 @@ impl Node {
         let settings =
             Settings::from_config(config, Spawner::start().unwrap(), RunAccess::default()).unwrap();
         let inputs = Inputs::new(Arc::new(settings.context), node);
-        inputs.on_welcome(false);
+        let jobs = [("toy-1".to_owned().try_into().unwrap(), Default::default())].into();
+        inputs.apply_orders(convoy_common::inputs::InputOrders {
+            jobs,
+            ..Default::default()
+        });
         let [_, data] = ["closed", "open"].map(|name| write_data(&root.path().join(name)));
         let service = StoreService::new(inputs);
         Self {
