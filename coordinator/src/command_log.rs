@@ -57,6 +57,9 @@ pub(crate) trait Log: Send + 'static {
     /// Starts a transfer to the most up-to-date follower.
     fn transfer_leadership(&mut self);
 
+    /// Results in `SnapshotRequested`, however short the log is.
+    fn request_snapshot(&mut self) {}
+
     /// Writes a snapshot in the background.
     fn save_snapshot(&mut self, meta: SnapshotMeta, cluster: Cluster);
 

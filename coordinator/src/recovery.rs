@@ -31,7 +31,7 @@ pub use run::{archive_runs, continue_run};
 /// one.
 const NAME_FILE: &str = "cluster-name";
 
-/// Subfolder of a data folder with the neural network files of jobs submitted by older builds.
+/// Subfolder of a data folder with the neural network files that no node has taken yet.
 const NETWORKS_FOLDER: &str = "networks";
 
 /// Separates the old cluster name from the eight random hex digits in the new name.

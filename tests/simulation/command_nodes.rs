@@ -1,7 +1,7 @@
 //! Simulates commands on nodes that get spot notices or whose agents restart, under the production
 //! coordinator. No file may be lost, and no command may run again after it has succeeded.
 
-mod coordinator;
+pub(crate) mod coordinator;
 mod node;
 
 use std::collections::{BTreeMap, BTreeSet};

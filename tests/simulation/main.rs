@@ -9,6 +9,7 @@
 
 mod command_nodes;
 mod false_alarms;
+mod migration;
 mod mutations;
 mod queue;
 mod record;

@@ -148,7 +148,7 @@ impl InputUploader<'_> {
 impl Submission<'_> {
     async fn prepare_network(&mut self, path: &Path, sha256: &str) -> anyhow::Result<()> {
         if !self.nodes.all_accept_uploads() {
-            // Without node stores, as in an older cluster, the coordinators hold the file.
+            // Until a node has joined, the coordinators hold the file.
             let result = upload_network(self.uploader.caller, path, sha256).await;
             return result.context("model.file could not be sent to the coordinators");
         }

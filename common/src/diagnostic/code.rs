@@ -148,7 +148,7 @@ codes! {
     JOB_STATE = "job-state";
     /// A limit of the user or the cluster is reached.
     LIMIT_REACHED = "limit-reached";
-    /// The coordinators or a node are too old for this.
+    /// Two programs are of different releases, or data is newer than the program.
     OLD_VERSION = "old-version";
     /// Some of a job's files are missing or could not be fetched.
     INCOMPLETE_FILES = "incomplete-files";

@@ -1,5 +1,5 @@
 //! The `Networks` gRPC service: a fallback store for users' network (model) files. It is used when
-//! no node's input store can take an upload: with older CLIs or agents, or before any node has
+//! no node's input store can take an upload: under `convoy run`, or before any node has
 //! joined. Each coordinator stores the files it receives under their SHA-256, and agents move them
 //! into their own stores.
 //!

@@ -6,6 +6,7 @@ use convoy_common::ids::{JobId, NodeId, StepIndex};
 use convoy_consensus::ProposalError;
 use convoy_state_machine::command::{CommandImpact, Resize};
 use convoy_state_machine::job::FileCopy;
+use convoy_state_machine::version::ClusterVersion;
 use convoy_state_machine::{Cluster, Command, CommandResult, Envelope, Outcome};
 
 use super::jobs::LiveJob;
@@ -130,7 +131,9 @@ impl<L: Log> Leader<L> {
         let previous_addresses = effects
             .changes_coordinators
             .then(|| self.member_addresses());
+        let previous_version = self.cluster.version();
         let result = self.cluster.apply(envelope);
+        self.save_if_migrated(previous_version);
         if effects.changes_accounts {
             self.accounts.send_replace(self.cluster.accounts().clone());
         }
@@ -152,6 +155,16 @@ impl<L: Log> Leader<L> {
             && let Some((job, cx)) = self.job_context(&job)
         {
             job.record_end(&cx);
+        }
+    }
+
+    /// Asks for a snapshot if the state of an earlier release has just been migrated, so that no
+    /// later start replays that release's journal. A new cluster has nothing to save.
+    fn save_if_migrated(&mut self, previous: ClusterVersion) {
+        let is_migrated =
+            previous < ClusterVersion::NEWEST && self.cluster.version() == ClusterVersion::NEWEST;
+        if is_migrated && previous > ClusterVersion::FIRST {
+            self.proposals.log.request_snapshot();
         }
     }
 

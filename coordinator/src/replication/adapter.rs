@@ -25,6 +25,8 @@ const SNAPSHOT_RETRY_TICKS: u32 = 100;
 pub(crate) struct ReplicaAdapter<D: Disk> {
     replica: Replica<D>,
     snapshot: SnapshotState,
+    /// The log index that a requested snapshot must reach. Reset once such a snapshot is written.
+    requested_index: Option<u64>,
     /// The last index reported in a [`LogEvent::Applied`], or the replica's at the start.
     applied: u64,
     /// The last reason for rejecting each peer's messages, kept to log only changes.
@@ -63,6 +65,7 @@ impl<D: Disk> ReplicaAdapter<D> {
             applied: replica.applied(),
             replica,
             snapshot: SnapshotState::default(),
+            requested_index: None,
             last_errors: BTreeMap::new(),
         }
     }
@@ -107,6 +110,7 @@ impl<D: Disk> ReplicaAdapter<D> {
             DriverRequest::SnapshotSent { to, is_installed } => {
                 self.replica.snapshot_sent(to, is_installed);
             }
+            DriverRequest::Snapshot => self.requested_index = Some(self.applied),
             DriverRequest::SnapshotWritten(result) => self.on_snapshot_written(result)?,
             DriverRequest::Status(reply) => {
                 // The requester may be gone.
@@ -182,6 +186,7 @@ impl<D: Disk> ReplicaAdapter<D> {
             }
         };
         self.snapshot = SnapshotState::Idle;
+        self.requested_index.take_if(|index| *index <= meta.index);
         tracing::info!(index = meta.index, "wrote a snapshot");
         self.replica.snapshot_written(meta)
     }
@@ -216,7 +221,7 @@ impl<D: Disk> ReplicaAdapter<D> {
             log_role(role);
             events.push(LogEvent::RoleChanged(role));
         }
-        if output.snapshot_due
+        if (output.snapshot_due || self.requested_index.is_some())
             && matches!(self.snapshot, SnapshotState::Idle)
             && let Some(meta) = self.replica.snapshot_meta()
         {

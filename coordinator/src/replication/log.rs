@@ -123,6 +123,11 @@ impl Log for ReplicatedLog {
         }
     }
 
+    fn request_snapshot(&mut self) {
+        // If the queue is full, the log soon grows enough for a snapshot.
+        let _ = self.enqueue(DriverRequest::Snapshot);
+    }
+
     fn save_snapshot(&mut self, meta: SnapshotMeta, cluster: Cluster) {
         (self.save)(meta, cluster);
     }

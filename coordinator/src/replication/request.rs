@@ -41,6 +41,8 @@ pub(crate) enum DriverRequest {
         to: ReplicaId,
         is_installed: bool,
     },
+    /// Asks for a snapshot although the log is still short.
+    Snapshot,
     /// The outcome of writing a snapshot of the local state.
     SnapshotWritten(Result<SnapshotMeta, SnapshotError>),
     Status(oneshot::Sender<Status>),

@@ -70,7 +70,7 @@ pub use recovery::{Recovery, SKIPPED_NUMBERS};
 /// applied.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
-    /// The committed cluster version: the feature level that all coordinators support.
+    /// The committed cluster version, under whose rules commands are applied.
     version: ClusterVersion,
     /// The number of commands applied, including rejected and duplicate ones.
     applied: u64,

@@ -15,7 +15,6 @@ mod impact;
 mod node_faults;
 mod resize;
 mod run_change;
-mod since;
 mod subject;
 
 use convoy_common::accounts::AccountChange;

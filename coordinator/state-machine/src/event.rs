@@ -7,8 +7,7 @@
 //! **Invariant:** no decision depends on an event.
 
 pub(crate) mod facts;
-mod message;
-mod stored_message;
+pub(crate) mod message;
 mod subject;
 
 use convoy_common::accounts::{HostRole, Role};
@@ -21,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::is_default;
 use crate::command::Slowness;
 use crate::limits::{MAX_EVENT_BYTES, MAX_EVENTS};
+use crate::migrations::event_text;
 use crate::node::WithheldSlots;
 use crate::shared_map::SharedMap;
 use crate::text::truncate_text;
@@ -60,7 +60,7 @@ impl Event {
     ) -> Self {
         let kind = EventKind::from(&fact);
         if version < ClusterVersion::STRUCTURED_EVENTS {
-            let text = stored_message::describe(&fact, &subject);
+            let text = event_text::describe(&fact, &subject);
             return Self::from_text(unix_ms, kind, text, subject);
         }
         Self {
@@ -121,7 +121,7 @@ impl EventKind {
 }
 
 /// What happened, with the details that its message needs besides the [`EventSubject`]. A new
-/// variant needs a new cluster version, because older coordinators can't decode it.
+/// variant needs a new cluster version, because old journals must replay unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::EnumDiscriminants)]
 #[strum_discriminants(
     name(EventKind),

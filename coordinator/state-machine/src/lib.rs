@@ -5,7 +5,7 @@
 //! old one stopped.
 //!
 //! `apply` never reaches the modules in the folder `leader_only`, so they may change freely. An
-//! edit of any other module can change how old journals are replayed: see [`version`].
+//! edit of any other module can change how old journals are replayed: see `migrations`.
 //!
 //! [`codec`] serializes commands and snapshots. The state is cheap to clone, so snapshots can be
 //! written in the background.
@@ -32,6 +32,7 @@ pub mod limits;
 pub mod lost_copies;
 pub mod member_losses;
 pub mod members;
+mod migrations;
 pub mod node;
 pub mod numerics;
 pub mod planned;

@@ -1,6 +1,6 @@
 //! Size limits of the replicated state. Limits on messages are in `convoy_common::limits`.
 //!
-//! Replicas of different builds must agree, so changing a limit needs a new cluster version.
+//! Old journals must replay unchanged, so changing a limit needs a new cluster version.
 
 use convoy_common::limits::MAX_MESSAGE_BYTES;
 pub use convoy_common::limits::{MAX_EVALUATIONS, MAX_LABELS};

@@ -9,7 +9,7 @@ use convoy_coordinator::simulation::Coordinator;
 use convoy_journal::{JournalLimits, SimulatedDisk};
 use convoy_state_machine::time::MonotonicTime;
 
-const ID: ReplicaId = ReplicaId(1);
+pub(crate) const ID: ReplicaId = ReplicaId(1);
 const SEGMENT_BYTES: u64 = 512 << 10;
 
 pub(super) struct OnlyCoordinator {
@@ -74,7 +74,7 @@ impl OnlyCoordinator {
     }
 }
 
-fn config() -> ReplicaConfig {
+pub(crate) fn config() -> ReplicaConfig {
     let journal = JournalLimits {
         segment_bytes: SEGMENT_BYTES,
         reserve_bytes: 0,

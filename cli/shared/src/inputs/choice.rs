@@ -110,7 +110,7 @@ impl Submission<'_> {
     ) -> bool {
         // `reply` is one node's answer, or `None` if no node answered.
         match (reply, missing_locally) {
-            // Only if all nodes can be queried: one with an older agent may have the files.
+            // Only if all nodes can be queried: another may have the files.
             (Some(_), None) if self.nodes.all_support_queries() => return true,
             (Some((node, reply)), Some(path)) => {
                 let headline = format!(

@@ -12,8 +12,7 @@ use convoy_proto::v1;
 use futures::future::join_all;
 use tokio::time::sleep;
 
-/// How long to wait for a cluster that has just started or elected a leader. Waiting longer would
-/// not help an outdated cluster.
+/// How long to wait for a cluster that has just started or elected a leader.
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check again on nodes that have only just joined.
 const SETTLE_POLL_PERIOD: Duration = Duration::from_millis(100);
@@ -26,14 +25,11 @@ pub(super) struct UploadNodes<'a> {
     stores: Vec<RemoteStore>,
     /// One message for each node that could not be reached.
     connect_errors: Vec<String>,
-    /// The id of a live node that is not known to accept uploads, if any: it is either too old, or
-    /// has not reported on its store yet.
-    outdated: Option<String>,
-    /// Whether a node answered that it has no store, because its agent is too old. Unlike with
-    /// `outdated`, waiting does not help.
-    has_old_agent: bool,
-    /// Whether a node has no store address, because its agent is old or the cluster has only just
-    /// started.
+    /// The id of a live node that has not reported on its store yet, if any.
+    unreported: Option<String>,
+    /// Whether a node has refused the connection for good, so that waiting does not help.
+    has_refusal: bool,
+    /// Whether a node has no store address, because its agent can't listen on its `copy_port`.
     lacks_address: bool,
     /// Whether some node of the cluster reports a GPU.
     has_gpus: bool,
@@ -52,10 +48,10 @@ impl<'a> UploadNodes<'a> {
         Ok(nodes)
     }
 
-    /// Whether waiting could help: some node is not ready, and none is known to be too old.
+    /// Whether waiting could help: some node is not ready, and none has refused.
     fn may_become_ready(&self) -> bool {
-        let has_unready_node = self.outdated.is_some() || !self.connect_errors.is_empty();
-        has_unready_node && !self.has_old_agent && !self.all_accept_uploads()
+        let has_unready_node = self.unreported.is_some() || !self.connect_errors.is_empty();
+        has_unready_node && !self.has_refusal && !self.all_accept_uploads()
     }
 
     async fn connect_once(caller: &'a Caller, key: Digest) -> anyhow::Result<Self> {
@@ -65,10 +61,10 @@ impl<'a> UploadNodes<'a> {
         nodes.retain(|node| node.lost.is_none());
         // Ignore nodes without a session (`silent_ms` is `None`): they were just killed, or are
         // searching for a new leader.
-        let outdated = nodes
+        let unreported = nodes
             .iter()
             .find(|node| node.silent_ms.is_some() && !node.takes_uploads);
-        let outdated = outdated.map(|node| node.node_id.clone());
+        let unreported = unreported.map(|node| node.node_id.clone());
         // Nodes that are draining or withholding their slots come last. Hashing the dataset's key
         // with the node id gives each dataset its own stable order (rendezvous hashing).
         nodes.sort_by_cached_key(|node| {
@@ -90,8 +86,8 @@ impl<'a> UploadNodes<'a> {
             key,
             stores: Vec::new(),
             connect_errors: Vec::new(),
-            outdated,
-            has_old_agent: false,
+            unreported,
+            has_refusal: false,
             lacks_address: false,
             has_gpus,
         };
@@ -100,7 +96,7 @@ impl<'a> UploadNodes<'a> {
                 Ok(store) => nodes.stores.push(store),
                 Err(error) => {
                     nodes.lacks_address |= address.is_empty();
-                    nodes.has_old_agent |= !address.is_empty() && !error.is_transient();
+                    nodes.has_refusal |= !address.is_empty() && !error.is_transient();
                     nodes.connect_errors.push(format!("node {node}: {error}"));
                 }
             }
@@ -123,24 +119,24 @@ impl<'a> UploadNodes<'a> {
         self.has_gpus
     }
 
-    /// Whether every node is recent enough to be queried for its files.
+    /// Whether every node can be queried for its files.
     pub(super) fn all_support_queries(&self) -> bool {
-        !self.has_old_agent && !self.lacks_address
+        !self.has_refusal && !self.lacks_address
     }
 
     /// Whether there are nodes to upload to, and every node can run a job with uploads.
     pub(super) fn all_accept_uploads(&self) -> bool {
-        !self.stores.is_empty() && self.outdated.is_none() && self.all_support_queries()
+        !self.stores.is_empty() && self.unreported.is_none() && self.all_support_queries()
     }
 
     /// Explains why not all nodes accept uploads or queries.
     pub(super) fn unavailable_reason(&self) -> Diagnostic {
-        match (&self.outdated, self.connect_errors.first()) {
+        match (&self.unreported, self.connect_errors.first()) {
             (Some(node), _) => Diagnostic::error(
-                Code::OLD_VERSION,
-                format!("node {node} does not accept uploads"),
+                Code::NODES_UNAVAILABLE,
+                format!("node {node} does not accept uploads yet"),
             )
-            .hint("start and upgrade all coordinators, and upgrade the node's agent"),
+            .hint("try again, or look for the cause in the log of its agent"),
             (None, Some(reason)) => Diagnostic::error(
                 Code::NODES_UNAVAILABLE,
                 format!("not every node can be reached ({reason})"),

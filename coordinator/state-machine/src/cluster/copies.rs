@@ -114,39 +114,6 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// Before [`ClusterVersion::CHECKPOINT_COPIES`], a checkpoint on one node's disk was recorded
-    /// without a holder, like one in a shared folder. Adds that holder for ended jobs, so that
-    /// their checkpoints are replicated too.
-    pub(super) fn backfill_checkpoint_holders(&mut self) {
-        let mut new_holders = Vec::new();
-        for job in self.jobs_from(0).filter(|job| job.phase.is_over()) {
-            let untracked = job
-                .checkpoints
-                .iter()
-                .filter(|checkpoint| checkpoint.manifest_written && checkpoint.holders.is_empty());
-            for checkpoint in untracked {
-                let members = job
-                    .generation(checkpoint.key.generation)
-                    .into_iter()
-                    .flat_map(|writers| &writers.members);
-                let nodes = BTreeSet::from_iter(members.map(|member| job.node_of(&member.worker)));
-                // Only if all writers ran on one node, and that node is still known.
-                if nodes.len() == 1
-                    && let Some(&Some(node)) = nodes.first()
-                    && self.nodes.contains_key(node)
-                {
-                    let holder = Holder::complete(node.clone(), checkpoint.key.folder.clone());
-                    new_holders.push((job.id.clone(), checkpoint.id(), holder));
-                }
-            }
-        }
-        for (id, checkpoint_id, holder) in new_holders {
-            if let Some(job) = self.jobs.get_mut(&id) {
-                job.add_copy(checkpoint_id, holder);
-            }
-        }
-    }
-
     /// The holder of a checkpoint whose writers all run on one node. `None` if they run on several
     /// nodes (which then share a folder), or if the cluster or the node's agent is too old to copy
     /// checkpoints.

@@ -2,11 +2,12 @@
 
 use super::Cluster;
 use crate::command::{Command, CommandResult, Outcome};
+use crate::migrations;
 
 impl Cluster {
     #[expect(clippy::too_many_lines, reason = "one arm for each command")]
-    pub(super) fn dispatch(&mut self, command: Command) -> CommandResult {
-        self.check_version(&command)?;
+    pub(super) fn dispatch(&mut self, mut command: Command) -> CommandResult {
+        migrations::commands::migrate(&mut command, self.version)?;
         match command {
             Command::SubmitJob {
                 spec,

@@ -7,7 +7,6 @@ use convoy_common::inputs::{InputKind, Pins};
 use super::Cluster;
 use crate::command::{CommandResult, Outcome};
 use crate::job::Job;
-use crate::version::ClusterVersion;
 
 impl Cluster {
     /// The kinds of input that a node may still pin for `job`. The data is excluded if the job has
@@ -20,9 +19,7 @@ impl Cluster {
             // inherited that from the job that it continues, so it may still pin its data.
             let is_too_late =
                 *kind == InputKind::Data && job.dataset.is_some() && !job.spec.has_bucket();
-            self.version >= ClusterVersion::PINNED_INPUTS
-                && !is_too_late
-                && !pins.contains_key(kind)
+            !is_too_late && !pins.contains_key(kind)
         };
         InputKind::ALL.into_iter().filter(can_pin).collect()
     }

@@ -39,10 +39,7 @@ impl Cluster {
         // Set if the job continues an earlier one from its record in a bucket.
         let record = spec.continues.take();
         let mut job = new_job(id.clone(), number, spec, workers, request);
-        if let Some(mut record) = record {
-            if self.version < ClusterVersion::INHERITED_INPUTS {
-                record.inputs.clear();
-            }
+        if let Some(record) = record {
             continue_from(&mut job, *record);
         }
         self.jobs.insert(job);

@@ -72,21 +72,7 @@ impl Cluster {
     }
 
     /// Adds a node, or reconnects or replaces its agent. A replaced agent can't register again.
-    pub(super) fn register_node(&mut self, agent: AgentRef, mut offer: NodeOffer) -> CommandResult {
-        if self.version < ClusterVersion::OFFER_UPDATES {
-            // Older builds drop these fields, and replicas must not diverge.
-            offer.copies_address.clear();
-            offer.withheld = None;
-        }
-        if self.version < ClusterVersion::LARGE_AGENT_MESSAGES {
-            offer.accepts_large_messages = false;
-        }
-        if self.version < ClusterVersion::EDITIONS {
-            offer.newest_edition = 0;
-        }
-        if self.version < ClusterVersion::LEARNED_TIMEOUTS {
-            offer.detects_hangs = false;
-        }
+    pub(super) fn register_node(&mut self, agent: AgentRef, offer: NodeOffer) -> CommandResult {
         check_offer(&agent.node, &offer)?;
         match self.nodes.get(&agent.node) {
             None => self.add_node(agent, offer),

@@ -4,7 +4,6 @@
 //! that it trains with), so that stale reports can be rejected. An *elastic* cluster is one whose
 //! version lets jobs survive the loss of workers.
 
-use convoy_common::goodput::Waits;
 use convoy_common::ids::{JobId, Rank, StepIndex, WorkerRef};
 use convoy_common::not_finite::NotFiniteStep;
 
@@ -22,24 +21,8 @@ use crate::retention::{best_step, best_steps};
 use crate::version::ClusterVersion;
 
 impl Cluster {
-    pub(super) fn record_progress(
-        &mut self,
-        fence: &Fence,
-        mut progress: Progress,
-    ) -> CommandResult {
+    pub(super) fn record_progress(&mut self, fence: &Fence, progress: Progress) -> CommandResult {
         self.check_fence_is_newest(fence)?;
-        if self.version < ClusterVersion::GOODPUT {
-            // Older builds drop this field, and replicas must not diverge.
-            progress.time = None;
-        }
-        if self.version < ClusterVersion::LOGGED_VALUES {
-            progress.values.clear();
-        }
-        if self.version < ClusterVersion::LOST_TIME
-            && let Some(time) = &mut progress.time
-        {
-            time.waits = Waits::default();
-        }
         self.track_time(&fence.worker.job, |tracker, job, unix_ms| {
             tracker.on_progress(job, &progress, unix_ms);
         });

@@ -125,8 +125,9 @@ impl Cluster {
             "the cluster was recovered from a backup, so the command's result is unknown";
         let hint = format!("`convoy resume {id}` runs it again");
         let reason = format!("{headline}; {hint}");
-        let diagnostic = (self.version >= ClusterVersion::FAILURE_DIAGNOSTICS)
-            .then(|| Box::new(Diagnostic::error(Code::NODE_LOST, headline).hint(hint)));
+        let diagnostic = Some(Box::new(
+            Diagnostic::error(Code::NODE_LOST, headline).hint(hint),
+        ));
         if self.fail_job(id, reason, diagnostic).is_ok() {
             let unix_ms = self.events.latest_unix_ms();
             self.jobs.update(id, |job| {

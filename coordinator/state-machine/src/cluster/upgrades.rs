@@ -1,11 +1,11 @@
-//! Commands for rolling upgrades. They set the cluster version (the feature level that all
-//! coordinators support), and register the coordinators that must support it.
+//! Commands that raise the cluster version, which migrates the state, and that record coordinators.
 
 use convoy_common::ids::ReplicaId;
 
 use super::Cluster;
 use crate::command::{Command, CommandResult, Outcome};
 use crate::limits::MAX_REPLICAS;
+use crate::migrations::holders;
 use crate::rejection::Rejection;
 use crate::replica::Replica;
 use crate::text::TextField;
@@ -38,15 +38,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Rejects commands that need a newer cluster version, so that all builds behave alike.
-    pub(super) fn check_version(&self, command: &Command) -> Result<(), Rejection> {
-        let (needed, committed) = (command.since(), self.version);
-        if needed > committed {
-            return Err(Rejection::ClusterVersionNeeded { needed, committed });
-        }
-        Ok(())
-    }
-
     pub(super) fn set_version(&mut self, version: ClusterVersion) -> CommandResult {
         self.check_upgrade(version)?;
         if let Err(BuildTooOld { committed, known }) = version.check_known() {
@@ -63,7 +54,11 @@ impl Cluster {
             self.lift_hardware_exclusions(None);
         }
         if enables(ClusterVersion::HOLDER_BACKFILL) {
-            self.backfill_checkpoint_holders();
+            for missing in holders::find_missing(self) {
+                if let Some(job) = self.jobs.get_mut(&missing.job) {
+                    job.add_copy(missing.checkpoint, missing.holder);
+                }
+            }
         }
         self.version = version;
         if enables(ClusterVersion::STORAGE_LIMITS) {
@@ -73,8 +68,8 @@ impl Cluster {
         Ok(Outcome::Done)
     }
 
-    /// The build-independent checks: the version does not decrease, and every coordinator supports
-    /// it.
+    /// The build-independent checks: the version does not decrease, and in old journals every
+    /// coordinator supports it.
     fn check_upgrade(&self, version: ClusterVersion) -> Result<(), Rejection> {
         let (given, committed) = (version, self.version);
         if given < committed {

@@ -1,6 +1,7 @@
 //! Formats cluster events as one-sentence messages for users.
 //!
-//! Before rewording an event that cluster version 3 has, keep its old text in `stored_message.rs`.
+//! Before rewording an event that cluster version 3 has, keep its old text in
+//! `migrations/event_text.rs`.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::text::{describe_slow_worker, pluralize};
 /// The message for `fact`. `format_workers` formats a list of workers; it is a parameter because
 /// stored messages list every worker, while others shorten the list.
 #[expect(clippy::too_many_lines, reason = "one arm for each fact")]
-pub(super) fn describe(
+pub(crate) fn describe(
     fact: &Fact,
     subject: &EventSubject,
     format_workers: fn(&[WorkerId]) -> String,
@@ -220,7 +221,7 @@ pub(super) fn describe(
 }
 
 /// "4 workers", or "4 workers and 1 spare".
-pub(super) fn format_size(workers: u32, spares: u32) -> String {
+pub(crate) fn format_size(workers: u32, spares: u32) -> String {
     let workers = pluralize(workers, "worker");
     match spares {
         0 => workers,

@@ -24,7 +24,7 @@ use crate::{Cluster, Rejection};
 
 /// What to do when a golden file differs.
 const ADVICE: &str = "\
-Logs and snapshots with the old form exist: they must stay readable, and builds on both sides of an upgrade must agree.
+Logs and snapshots with the old form exist: they must stay readable.
 - A field was added: give it #[serde(default)], and set it only from a new cluster version on.
 - A command or a case was added: raise ClusterVersion::NEWEST, and say in Command::since which version brings it.
 - The form or meaning of something old changed: undo that, or raise COMMAND_FORMAT or SNAPSHOT_FORMAT and read both.

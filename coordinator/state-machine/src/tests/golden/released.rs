@@ -38,7 +38,7 @@ fn assert_nothing_added(released: &BTreeSet<String>, current: &BTreeSet<String>)
     assert!(
         added.is_empty(),
         "cluster version {LAST_RELEASED} is released, and its coordinators don't know {added:?}: \
-         declare a feature of version {} in version.rs, raise ClusterVersion::NEWEST, and gate \
+         declare a feature of version {} in features.rs, raise ClusterVersion::NEWEST, and gate \
          the addition on that feature",
         LAST_RELEASED.0 + 1
     );

@@ -3,7 +3,7 @@
 //! **Invariant:** this wording never changes, because all builds must replay an old journal to the
 //! same state.
 
-use super::{EventSubject, Fact, message};
+use crate::event::{EventSubject, Fact, message};
 use crate::text::pluralize;
 use crate::worker_set::format_all_workers;
 
@@ -11,7 +11,7 @@ use crate::worker_set::format_all_workers;
     clippy::wildcard_enum_match_arm,
     reason = "the other facts have their original wording, or need a newer cluster version"
 )]
-pub(super) fn describe(fact: &Fact, subject: &EventSubject) -> String {
+pub(crate) fn describe(fact: &Fact, subject: &EventSubject) -> String {
     let job = subject.job.as_ref().map_or("", |job| job.as_str());
     let generation = subject.generation.unwrap_or_default();
     let step = subject.step.unwrap_or_default();

@@ -1,10 +1,11 @@
-//! The cluster version that each command requires, so that replicas agree during a rolling upgrade.
+//! The cluster version that each command requires. Old journals hold commands that were rejected
+//! for coming too early.
 
 use convoy_common::accounts::AccountChange;
 use convoy_common::exit::ExitCause;
 use convoy_common::job_kind::JobKind;
 
-use super::{Command, Formation, PlannedFormation, RunChange};
+use crate::command::{Command, Formation, PlannedFormation, RunChange};
 use crate::version::ClusterVersion;
 
 impl Command {
