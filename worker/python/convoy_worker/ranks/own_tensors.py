@@ -39,7 +39,7 @@ def copies_of_weights(state: RankState) -> Tensors:
     scope = state.tracker.scope
     attributes = Attributes(scope.roots | {"model": state.root["model"]})
     attributes.skipped_ids.update(map(id, scope.constants.values()))
-    tensors = {}
+    tensors: Tensors = {}
     for path, value in attributes.walk():
         if isinstance(value, nn.Module):
             tensors.update(value.named_parameters(path, recurse=False))
