@@ -163,9 +163,6 @@ impl ReferenceRate {
 }
 
 impl TimeAccount {
-    /// The length of [`Self::as_array`].
-    pub const ARRAY_LEN: usize = 10;
-
     /// An empty account for a job that starts training at `unix_ms`.
     #[must_use]
     pub fn starting_at(unix_ms: u64) -> Self {
@@ -272,45 +269,6 @@ impl TimeAccount {
             recovery_seconds: seconds(spent.recovery_us),
             waiting_seconds: seconds(spent.waiting_us),
             rework_seconds: seconds(spent.rework_us),
-        }
-    }
-
-    /// Flattens the account for a handover between older workers, which know no [`Waits`].
-    #[must_use]
-    pub fn as_array(&self) -> [u64; Self::ARRAY_LEN] {
-        let [steps, evaluation, checkpoints, recovery, waiting, rework] = self.spent.parts();
-        let ReferenceRate {
-            members,
-            samples,
-            steps_us,
-        } = self.pace;
-        [
-            self.began_unix_ms,
-            steps,
-            evaluation,
-            checkpoints,
-            recovery,
-            waiting,
-            rework,
-            members.into(),
-            samples,
-            steps_us,
-        ]
-    }
-
-    /// The inverse of [`Self::as_array`].
-    #[must_use]
-    pub fn from_array(numbers: [u64; Self::ARRAY_LEN]) -> Self {
-        let [began_unix_ms, spent @ .., members, samples, steps_us] = numbers;
-        Self {
-            began_unix_ms,
-            spent: TimeSpent::from_parts(spent),
-            pace: ReferenceRate {
-                members: u32::try_from(members).unwrap_or(u32::MAX),
-                samples,
-                steps_us,
-            },
-            waits: Waits::default(),
         }
     }
 }

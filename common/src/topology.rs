@@ -7,7 +7,7 @@
 //! positions, those of the upper half the odd ones. Members at adjacent positions are *partners*,
 //! and have a shortcut.
 //!
-//! **Invariant:** coordinators and workers of all Convoy versions compute the same partners.
+//! **Invariant:** coordinators and workers compute the same partners.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn partners_stay_those_that_other_builds_expect() {
+    fn partners_follow_the_merges() {
         assert!(partner_ranks(1, 4).is_empty());
         assert_eq!(partner_ranks(2, 5), [0, 1, 4, 3]);
         assert_eq!(partner_ranks(5, 64), [4, 7, 1, 13, 21, 37]);

@@ -34,9 +34,6 @@ class Exchange:
     def group_number(self) -> int:
         """Changes whenever this worker joins a new group."""
 
-    def is_pipelined(self) -> bool:
-        """False if a member of the group needs a header before each collective."""
-
     def confirm(self) -> None:
         """Like `wait`, but also verifies that the results are valid."""
 

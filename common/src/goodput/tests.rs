@@ -120,10 +120,3 @@ fn appended_account_keeps_the_rate_of_the_largest_group() {
     let combined = account_with_steps(20, 2).followed_by(&account_with_steps(5, 2));
     assert_eq!((combined.pace.members, combined.pace.samples), (2, 2_500));
 }
-
-#[test]
-fn account_round_trips_through_an_array() {
-    let account = TimeAccount::from_array(std::array::from_fn(|number| 10 + number as u64));
-    assert_eq!(account.pace.members, 17);
-    assert_eq!(TimeAccount::from_array(account.as_array()), account);
-}

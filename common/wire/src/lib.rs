@@ -260,7 +260,20 @@ mod tests {
                 missing_workers_us: 13,
                 store_us: 14,
             },
-            ..TimeAccount::from_array(std::array::from_fn(|number| number as u64))
+            began_unix_ms: 1,
+            spent: TimeSpent {
+                steps_us: 2,
+                evaluation_us: 3,
+                checkpoints_us: 4,
+                recovery_us: 5,
+                waiting_us: 6,
+                rework_us: 7,
+            },
+            pace: ReferenceRate {
+                members: 8,
+                samples: 9,
+                steps_us: 10,
+            },
         };
         assert_eq!(parse_time_account(&time_account(&account)), account);
     }

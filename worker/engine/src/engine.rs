@@ -31,8 +31,8 @@ use convoy_step::times::StepTimes;
 
 use crate::numerics::NumericsClass;
 use crate::{
-    ClassResult, EngineError, Group, GroupVersion, IsWaiting, JobDescription, LineSampler,
-    ProfileDetail, SharedReduction,
+    ClassResult, EngineError, Group, IsWaiting, JobDescription, LineSampler, ProfileDetail,
+    SharedReduction,
 };
 
 /// Makes the engine of a worker process.
@@ -83,14 +83,11 @@ pub trait Engine {
 
     /// Returns the buffers that each step will all-reduce in the group about to be joined. A
     /// [`Reducer`] refers to them by index.
-    fn prepare_reductions(
-        &mut self,
-        has_spares: bool,
-        version: GroupVersion,
-    ) -> Result<Vec<SharedReduction>, EngineError>;
+    fn prepare_reductions(&mut self, has_spares: bool)
+    -> Result<Vec<SharedReduction>, EngineError>;
 
     /// Joins a group.
-    fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion);
+    fn connect(&mut self, reducer: Arc<dyn Reducer>);
 
     /// Leaves the group, if there is one.
     fn disconnect(&mut self);
@@ -148,8 +145,8 @@ pub trait Engine {
     }
 
     /// The total number of corrupt samples that the members skipped in the latest step or
-    /// evaluation, or `None` if the group does not count them.
-    fn skipped_samples(&self) -> Option<u64>;
+    /// evaluation.
+    fn skipped_samples(&self) -> u64;
 
     /// Evaluates a split. Leaves the state unchanged.
     fn evaluate(
@@ -246,13 +243,6 @@ pub trait Engine {
     /// A size that must be equal on members that exchange their state.
     fn state_len(&self) -> u64;
 
-    /// The number of metrics, besides accuracy and loss, that are sent along with the state in a
-    /// group older than [`GroupVersion::HANDOVER_MESSAGE`]. Engines introduced after that version
-    /// never join such a group, and keep the default.
-    fn legacy_metric_count(&self, _version: GroupVersion) -> usize {
-        0
-    }
-
     /// Prepares for [`Engine::receive_state`], so that the other members wait less.
     fn prepare_to_receive(&mut self) {}
 
@@ -322,8 +312,6 @@ pub enum Comparison {
     NewOwners,
     /// A step is complete.
     Step,
-    /// Some members of a group older than [`GroupVersion::SPARES`] have just received the state.
-    Handover,
     /// Two members got different results for this shard.
     DisputedShard(ShardIndex),
 }

@@ -1,5 +1,5 @@
 //! An engine's view of its *group*, the workers (*members*) that train a job together: a sum over
-//! all members, and the feature level that they all support.
+//! all members.
 //!
 //! A *handover* is the transfer of the training state to a member that lacks it.
 
@@ -20,7 +20,6 @@ pub struct Group<'a> {
     pub world: u32,
     /// The data shards of this member.
     pub shards: &'a [ShardIndex],
-    pub version: GroupVersion,
     /// Adds up vectors of equal length over all members.
     pub sum: &'a dyn Fn(Vec<i64>) -> Result<Vec<i64>, CollectiveError>,
 }
@@ -58,52 +57,6 @@ impl Group<'_> {
             .filter_map(|length| rest.split_off(..length));
         Ok(parts.map(<[u8]>::to_vec).collect())
     }
-}
-
-/// The feature level that all members support. Builds differ during an upgrade, so behaviour that
-/// must match across members is gated on this.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GroupVersion(pub i64);
-
-impl GroupVersion {
-    /// Evaluations sum their per-class results, and checkpoint slices include the class names.
-    pub const CLASSES: Self = Self(1);
-    /// Evaluations of classifiers have standard metrics too.
-    pub const STANDARD_METRICS: Self = Self(2);
-    /// Steps and evaluations count skipped samples, and handovers carry the counts.
-    pub const SKIPPED_SAMPLES: Self = Self(2);
-    /// Per-class results are also summed for more than 1,000 classes.
-    pub const MANY_CLASSES: Self = Self(2);
-    /// GPUs use NCCL for all reductions of a step, and shrink their communicators after losing a
-    /// worker.
-    pub const NCCL_STEPS: Self = Self(3);
-    /// The metadata of a handover is a protobuf message.
-    pub const HANDOVER_MESSAGE: Self = Self(4);
-    /// Members may be spares, which own no data shard, so engines compare the members in every new
-    /// group.
-    pub const SPARES: Self = Self(5);
-    /// A generation (a fixed set of workers) that begins with an evaluation first waits until the
-    /// data store is reachable, and may switch to the next generation meanwhile. With early
-    /// stopping, it also writes that epoch's checkpoint.
-    pub const POSTPONED_EVALUATIONS: Self = Self(6);
-    /// The values that a user's script logs in a step are averaged over the members.
-    pub const LOGGED_VALUES: Self = Self(7);
-    /// Scripts with ranks keep many all-reduces in flight, and send a header together with its
-    /// payload.
-    pub const PIPELINED_RANKS: Self = Self(8);
-    /// Scripts without ranks give frozen parameters buckets of their own, and don't reduce them.
-    pub const FROZEN_BUCKETS: Self = Self(8);
-    /// Each generation begins by agreeing on the epoch of `--pause-after-epoch`.
-    pub const PLANNED_PAUSES: Self = Self(8);
-    /// Members compare their step times, to find out what they have waited for.
-    pub const STEP_WAITS: Self = Self(8);
-    /// An epoch's checkpoint that may be kept is never skipped.
-    pub const KEPT_CHECKPOINTS: Self = Self(9);
-    /// A job that keeps skipping its steps saves a checkpoint, and then fails.
-    pub const SKIPPED_STRETCHES: Self = Self(9);
-    /// Slices record the order of the samples.
-    pub const SAMPLE_ORDER: Self = Self(9);
-    pub const NEWEST: Self = Self::SKIPPED_STRETCHES;
 }
 
 /// Times all-reduces of a buffer on a worker's device, for `convoy bench allreduce`.

@@ -19,7 +19,7 @@ mod samples;
 
 pub use engine::{Comparison, CopyBuffers, Engine, EngineLoader, IncomingState, StepRequest};
 pub use error::{EngineError, diagnose};
-pub use group::{AllreduceTimer, Group, GroupVersion, NewAllreduceTimer};
+pub use group::{AllreduceTimer, Group, NewAllreduceTimer};
 pub use job::{ClassResult, ComputeTimer, JobDescription, JobPlan};
 pub use probes::ProbesAhead;
 pub use profiling::{IsWaiting, LineSampler, ProfileDetail};

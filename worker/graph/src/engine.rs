@@ -15,8 +15,8 @@ use convoy_common::spec::JobSpec;
 use convoy_data::{Batch, Pipeline, Split};
 use convoy_engine::numerics::NumericsClass;
 use convoy_engine::{
-    ClassResult, CopyBuffers, Engine, EngineError, Group, GroupVersion, IncomingState, JobPlan,
-    ProfileDetail, Readers, SharedReduction, StepRequest,
+    ClassResult, CopyBuffers, Engine, EngineError, Group, IncomingState, JobPlan, ProfileDetail,
+    Readers, SharedReduction, StepRequest,
 };
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
@@ -27,7 +27,6 @@ use convoy_step::state::{Accounting, StateCounts};
 use convoy_step::times::StepTimes;
 use convoy_training::{BatchSource, StateBackup, Trainer, TrainingError};
 
-use crate::evaluation::metric_count;
 use crate::regions::{copy_state, shared_reductions};
 
 /// One worker's model, optimizer and data pipeline.
@@ -70,15 +69,12 @@ impl Engine for GraphEngine {
     fn prepare_reductions(
         &mut self,
         _has_spares: bool,
-        _version: GroupVersion,
     ) -> Result<Vec<SharedReduction>, EngineError> {
         Ok(shared_reductions(&self.trainer))
     }
 
-    fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion) {
+    fn connect(&mut self, reducer: Arc<dyn Reducer>) {
         self.trainer.connect(reducer);
-        self.trainer
-            .count_skipped_samples(version >= GroupVersion::SKIPPED_SAMPLES);
     }
 
     fn disconnect(&mut self) {
@@ -126,7 +122,7 @@ impl Engine for GraphEngine {
         self.schedule.at(self.latest_step.0)
     }
 
-    fn skipped_samples(&self) -> Option<u64> {
+    fn skipped_samples(&self) -> u64 {
         self.trainer.skipped_samples()
     }
 
@@ -216,10 +212,6 @@ impl Engine for GraphEngine {
     fn state_len(&self) -> u64 {
         let regions = self.trainer.state_regions();
         regions.iter().map(|region| region.len() as u64).sum()
-    }
-
-    fn legacy_metric_count(&self, version: GroupVersion) -> usize {
-        metric_count(&self.trainer, version)
     }
 
     fn prepare_to_receive(&mut self) {

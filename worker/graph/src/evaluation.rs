@@ -3,22 +3,12 @@
 
 use convoy_common::ids::Rank;
 use convoy_data::Split;
-use convoy_engine::{ClassResult, EngineError, Group, GroupVersion};
+use convoy_engine::{ClassResult, EngineError, Group};
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::EvaluationCounts;
-use convoy_training::Trainer;
 
 use crate::classes::Confusions;
 use crate::engine::{GraphEngine, engine_error};
-
-/// How many of [`Trainer::metric_names`] a group of this version computes and sends along with the
-/// state. Older versions have no standard metrics for classifiers.
-pub(crate) fn metric_count(trainer: &Trainer, version: GroupVersion) -> usize {
-    match version < GroupVersion::STANDARD_METRICS && trainer.task().is_classifier {
-        true => trainer.custom_metric_count(),
-        false => trainer.metric_names().len(),
-    }
-}
 
 impl GraphEngine {
     pub(crate) fn evaluate_split(
@@ -37,9 +27,8 @@ impl GraphEngine {
             .map_err(engine_error)?;
         // The network's own metrics come first and are already in `counts`. The standard metrics
         // follow, and need a reduction of their own.
-        let metric_count = metric_count(trainer, group.version);
         let names = trainer.metric_names();
-        let standard = &names[trainer.custom_metric_count()..metric_count];
+        let standard = &names[trainer.custom_metric_count()..];
         if !standard.is_empty() {
             let mut accumulator = std::mem::take(&mut trainer.prediction_counts().tally);
             accumulator.all_reduce(counts.samples as usize, group.sum)?;
@@ -57,21 +46,18 @@ impl GraphEngine {
         &mut self,
         group: &Group<'_>,
     ) -> Result<Vec<ClassResult>, EngineError> {
-        if group.version < GroupVersion::CLASSES {
-            return Ok(Vec::new());
-        }
         let counts = self.trainer.prediction_counts();
         let (matrix, cells) = (std::mem::take(&mut counts.confusions), counts.cells.take());
         // With many classes the confusion matrix is too large to reduce, so the members reduce each
         // sample's cell index instead.
         let confusions = match cells {
-            Some(mut cells) if group.version >= GroupVersion::MANY_CLASSES => {
+            Some(mut cells) => {
                 // Each member has filled in only its own samples and has zeros elsewhere, so the
                 // sum joins the lists.
                 cells.resize(self.readers.splits.test.len(), 0);
                 Confusions::from_cells(&(group.sum)(cells)?)
             }
-            Some(_) | None => Confusions::from_matrix(&(group.sum)(matrix)?),
+            None => Confusions::from_matrix(&(group.sum)(matrix)?),
         };
         let classes = self.trainer.task().classes as usize;
         Ok(match group.rank {

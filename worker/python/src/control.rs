@@ -39,9 +39,6 @@ impl ScriptEngine {
         link: &Link,
     ) -> Result<Counts, EngineError> {
         let index = self.control_index();
-        let Some(names) = &mut self.logged_names else {
-            return Ok(self.reduce_counts(counts, link)?);
-        };
         let shard_values = |(batch, values): (&Batch, NamedValues)| ShardValues {
             shard: batch.request.shard,
             samples: batch.kept_samples(),
@@ -49,12 +46,12 @@ impl ScriptEngine {
         };
         let shards = Vec::from_iter(batches.zip(logged).map(shard_values));
         let sum = |words| all_reduce(words, &self.control, index, link);
-        let (mut totals, means) = names.reduce(counts, &shards, &sum)?;
+        let (mut totals, means) = self.logged_names.reduce(counts, &shards, &sum)?;
         if self.spec.has_decode() {
             totals.average_loss_over_kept_samples();
         }
         self.latest.logged_values = means;
-        if let Some(name) = names.first_dropped(&shards)
+        if let Some(name) = self.logged_names.first_dropped(&shards)
             && !std::mem::replace(&mut self.has_dropped_values, true)
         {
             let headline = format!(

@@ -21,8 +21,8 @@ use convoy_common::spec::JobSpec;
 use convoy_data::{Fingerprint, Split};
 use convoy_engine::numerics::NumericsClass;
 use convoy_engine::{
-    Comparison, CopyBuffers, Engine, EngineError, Group, GroupVersion, IncomingState, JobPlan,
-    ProfileDetail, SharedReduction, StepRequest,
+    Comparison, CopyBuffers, Engine, EngineError, Group, IncomingState, JobPlan, ProfileDetail,
+    SharedReduction, StepRequest,
 };
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
@@ -77,8 +77,7 @@ pub(crate) struct ScriptEngine {
     /// The last reduction of a step: the [`Counts`](convoy_step::counts::Counts), and the sums of
     /// the logged values.
     pub(crate) control: Arc<Slot>,
-    /// The names of the logged values; `None` if a member's release is too old to log values.
-    pub(crate) logged_names: Option<LoggedNames>,
+    pub(crate) logged_names: LoggedNames,
     /// Whether the user was already warned that the script logs too many different values.
     pub(crate) has_dropped_values: bool,
     /// A script with ranks uses these instead of `sums` and `measured`.
@@ -121,10 +120,9 @@ impl Engine for ScriptEngine {
     fn prepare_reductions(
         &mut self,
         has_spares: bool,
-        version: GroupVersion,
     ) -> Result<Vec<SharedReduction>, EngineError> {
         if !self.spec.has_ranks() {
-            self.buckets = GradientBuckets::arrange(&self.replica, self.on_gpu, version)?;
+            self.buckets = GradientBuckets::arrange(&self.replica)?;
         }
         let len = self.state.magnitudes.len() + if has_spares { self.flag_count } else { 0 };
         self.measured = Arc::new(HostBuffer::new(vec![0; len]));
@@ -145,11 +143,10 @@ impl Engine for ScriptEngine {
         Ok(reductions.chain(self.slots.reductions()).collect())
     }
 
-    fn connect(&mut self, reducer: Arc<dyn Reducer>, version: GroupVersion) {
+    fn connect(&mut self, reducer: Arc<dyn Reducer>) {
         self.set_reducer(reducer);
-        self.slots.connect(version);
-        let logs_values = version >= GroupVersion::LOGGED_VALUES;
-        self.logged_names = logs_values.then(|| LoggedNames::new(self.spec.data_shards()));
+        self.slots.connect();
+        self.logged_names = LoggedNames::new(self.spec.data_shards());
         self.latest.logged_values.clear();
         self.pending.compares_step = false;
         self.pending.has_new_owners = false;
@@ -219,8 +216,8 @@ impl Engine for ScriptEngine {
         std::mem::take(&mut self.latest.logged_values)
     }
 
-    fn skipped_samples(&self) -> Option<u64> {
-        Some(self.latest.skipped_samples)
+    fn skipped_samples(&self) -> u64 {
+        self.latest.skipped_samples
     }
 
     fn evaluate(
@@ -337,9 +334,7 @@ impl Engine for ScriptEngine {
             Comparison::NewOwners => self.compare_new_owners(step, group),
             Comparison::Step => self.compare_new_spares(step, group),
             Comparison::State => self.compare_states(step, group),
-            // The remaining comparisons need at least two members.
-            _ if group.world == 1 => Ok(()),
-            Comparison::Handover => self.compare_after_handover(step, group),
+            Comparison::DisputedShard(_) if group.world == 1 => Ok(()),
             Comparison::DisputedShard(shard) => self.compare_disputed(step, shard, group),
         }
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use convoy_collective::{HostBuffer, ReduceOp};
-use convoy_engine::{GroupVersion, SharedReduction};
+use convoy_engine::SharedReduction;
 use convoy_step::reduce::ReduceError;
 use pyo3::prelude::*;
 
@@ -16,13 +16,12 @@ use crate::link::{Link, group_broken};
 use crate::slot::Slot;
 use crate::tensor::TensorBuffer;
 
-/// The index of the confirmation in [`Slots::reductions`]. It follows the first sum and the first
-/// maximum, which are all that older members use.
-const CONFIRMATION: usize = 2;
-
 /// How many all-reduces may be in flight before the host waits. ResNet-152 with `SyncBatchNorm`
 /// makes about 330 in a step.
 const MAX_IN_FLIGHT: usize = 512;
+
+/// The index of the confirmation in [`Slots::reductions`], which follows all pairs.
+const CONFIRMATION: usize = 2 * MAX_IN_FLIGHT;
 
 /// The buffers of one group's all-reduces.
 #[derive(Clone)]
@@ -32,8 +31,6 @@ pub(crate) struct Slots {
     confirmation: Arc<HostBuffer<i64>>,
     /// Counts the groups that this worker has joined.
     group_number: u64,
-    /// Whether all members have [`GroupVersion::PIPELINED_RANKS`].
-    is_pipelined: bool,
 }
 
 #[derive(Default)]
@@ -70,14 +67,12 @@ impl Slots {
             pairs: pairs.collect(),
             confirmation: Arc::new(HostBuffer::new(vec![0])),
             group_number: 0,
-            is_pipelined: true,
         }
     }
 
     /// Call this for each new group.
-    pub(crate) fn connect(&mut self, version: GroupVersion) {
+    pub(crate) fn connect(&mut self) {
         self.group_number += 1;
-        self.is_pipelined = version >= GroupVersion::PIPELINED_RANKS;
     }
 
     pub(crate) fn reductions(&self) -> Vec<SharedReduction> {
@@ -87,19 +82,17 @@ impl Slots {
             reductions.push((Arc::clone(&pair.max) as _, ReduceOp::Max));
         }
         let confirmation = (Arc::clone(&self.confirmation) as _, ReduceOp::Sum);
-        reductions.insert(CONFIRMATION, confirmation);
+        reductions.push(confirmation);
         reductions
     }
 
     /// The slot for the step's all-reduce with this number, and its index in [`Self::reductions`].
     /// The members compare the index, so it must not depend on when a member has waited.
     fn choose(&self, number: usize, is_max: bool) -> (&Arc<Slot>, usize) {
-        let pair_count = if self.is_pipelined { MAX_IN_FLIGHT } else { 1 };
-        let pair_index = number % pair_count;
+        let pair_index = number % MAX_IN_FLIGHT;
         let pair = &self.pairs[pair_index];
         let slot = if is_max { &pair.max } else { &pair.sum };
-        let index = 2 * pair_index + usize::from(is_max);
-        (slot, index + usize::from(index >= CONFIRMATION))
+        (slot, 2 * pair_index + usize::from(is_max))
     }
 }
 
@@ -144,10 +137,6 @@ impl Exchange {
 
     fn group_number(&self) -> u64 {
         self.slots.group_number
-    }
-
-    fn is_pipelined(&self) -> bool {
-        self.slots.is_pipelined
     }
 }
 

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use convoy_engine::{EngineError, GroupVersion};
+use convoy_engine::EngineError;
 
 use crate::interface::calls::Replica;
 use crate::slot::Slot;
@@ -25,26 +25,16 @@ pub(crate) struct GradientBuckets {
     /// **Invariant:** a filled slot holds the tensor in which Python sums the bucket.
     slots: Vec<Arc<Slot>>,
     idle: Vec<usize>,
-    can_be_idle: bool,
 }
 
 impl GradientBuckets {
-    /// Has Python divide the parameters as all members of a group with this version do.
-    pub(crate) fn arrange(
-        replica: &Replica,
-        on_gpu: bool,
-        version: GroupVersion,
-    ) -> Result<Self, EngineError> {
-        // Older workers reduce all buckets in a group's first run. On CPUs they do so in every run,
-        // and mix frozen parameters with the others.
-        let starts_idle = version >= GroupVersion::FROZEN_BUCKETS;
-        let can_be_idle = starts_idle || on_gpu;
-        let (members, frozen) = replica.arrange_buckets(can_be_idle)?;
+    /// Has Python divide the parameters. The buckets that started frozen are idle.
+    pub(crate) fn arrange(replica: &Replica) -> Result<Self, EngineError> {
+        let (members, idle) = replica.arrange_buckets()?;
         Ok(Self {
             slots: members.iter().map(|_| Arc::default()).collect(),
             members,
-            idle: if starts_idle { frozen } else { Vec::new() },
-            can_be_idle,
+            idle,
         })
     }
 
@@ -87,11 +77,9 @@ impl GradientBuckets {
 
     /// Recomputes the idle buckets. Call after a run, with its all-reduced gradient magnitudes.
     pub(crate) fn update_idle(&mut self, magnitudes: &[i32]) {
-        if self.can_be_idle {
-            let buckets = 0..self.members.len();
-            self.idle =
-                Vec::from_iter(buckets.filter(|bucket| !self.has_gradient(*bucket, magnitudes)));
-        }
+        let buckets = 0..self.members.len();
+        self.idle =
+            Vec::from_iter(buckets.filter(|bucket| !self.has_gradient(*bucket, magnitudes)));
     }
 
     /// Whether any parameter of `bucket` has a gradient. A missing gradient has a negative

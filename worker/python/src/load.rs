@@ -16,8 +16,8 @@ use convoy_common::stacks::ProcessStack;
 use convoy_data::raw::RawData;
 use convoy_data::{Files, Fingerprint, Split};
 use convoy_engine::{
-    Engine, EngineError, EngineLoader, GroupVersion, IsWaiting, JobDescription, JobPlan,
-    LineSampler, ProbesAhead, Readers, data_threads,
+    Engine, EngineError, EngineLoader, IsWaiting, JobDescription, JobPlan, LineSampler,
+    ProbesAhead, Readers, data_threads,
 };
 use convoy_step::activity;
 use convoy_step::logged_values::LoggedNames;
@@ -153,13 +153,13 @@ impl ScriptEngine {
         if makes_update {
             flags = replica.current_flags()?;
             // A trial trains without joining a group, which would arrange them again.
-            buckets = GradientBuckets::arrange(&replica, on_gpu, GroupVersion::NEWEST)?;
+            buckets = GradientBuckets::arrange(&replica)?;
         }
         let loss_scale = LossScale::new(makes_update && spec.training.precision == Precision::F16);
         let mut engine = Self {
             flag_count: flags.len(),
             checks: calls::create_checks(&replica)?,
-            logged_names: Some(LoggedNames::new(spec.data_shards())),
+            logged_names: LoggedNames::new(spec.data_shards()),
             has_dropped_values: false,
             validates_in_steps: replica.step_validation_samples()? > 0,
             spec,

@@ -1,6 +1,5 @@
 """Without ranks, frozen parameters in the optimizer have no sums, and are not reduced."""
 
-import convoy_native
 import pytest
 import torch
 from convoy_worker.loss.gradients import GradientSums
@@ -74,22 +73,9 @@ def run(sums, idle_buckets):
 
 def test_frozen_parameters_between_trained_ones_are_not_reduced():
     sums = mixed_sums()
-    submitted = run(sums, sums.arrange_buckets(separates_frozen=True))
+    submitted = run(sums, sums.arrange_buckets())
     assert [sums.members[bucket] for bucket in submitted] == [[0, 2, 4]]
     assert list(sums.buckets) == submitted
-
-
-def test_group_with_an_older_worker_reduces_all_parameters_in_their_order():
-    sums = mixed_sums()
-    run(sums, sums.arrange_buckets(separates_frozen=True))
-    sums.arrange_buckets(separates_frozen=False)
-    sizes = [parameter.numel() for parameter in sums.parameters]
-    offsets, _, lengths = convoy_native.bucket_layout(sizes, [0] * 5, False)
-    assert run(sums, []) == list(range(len(lengths)))
-    reduced = torch.cat([sums.float_buckets[bucket] for bucket in range(len(lengths))])
-    for parameter, offset in zip(sums.parameters, offsets, strict=True):
-        expected = torch.zeros_like(parameter) if parameter.grad is None else parameter.grad
-        assert torch.equal(reduced[offset : offset + len(parameter)], expected)
 
 
 @pytest.mark.parametrize("is_bitwise", [True, False])
@@ -97,7 +83,7 @@ def test_unfrozen_parameter_gets_the_same_gradient_in_an_idle_bucket(is_bitwise)
     separate, together = mixed_sums(is_bitwise), mixed_sums(is_bitwise)
     for sums in (separate, together):
         sums.parameters[1].requires_grad_()
-    run(separate, separate.arrange_buckets(separates_frozen=True))
+    run(separate, separate.arrange_buckets())
     run(together, [])
     assert separate.parameters[1].grad.any()
     gradients = [[value.grad for value in sums.parameters] for sums in (separate, together)]
@@ -106,7 +92,7 @@ def test_unfrozen_parameter_gets_the_same_gradient_in_an_idle_bucket(is_bitwise)
 
 def test_parameter_that_is_frozen_again_loses_its_sums():
     sums = mixed_sums()
-    frozen_buckets = sums.arrange_buckets(separates_frozen=True)
+    frozen_buckets = sums.arrange_buckets()
     sums.parameters[1].requires_grad_()
     run(sums, frozen_buckets)
     assert sums.bucket_of[1] in sums.buckets

@@ -5,6 +5,7 @@ The code for GPUs runs here on CPU tensors. `Group` fails if its workers ever ma
 all-reduces, which would hang real ones.
 """
 
+import itertools
 from pathlib import Path
 
 import pytest
@@ -76,7 +77,9 @@ def write(project, code=""):
 
 def test_plan_saves_all_reduces_and_changes_no_bit(project, device_code, monkeypatch):
     planned = Group(write(project), workers=2).train(3)
-    monkeypatch.setattr(Exchange, "is_pipelined", lambda _: False)
+    # A new group starts without a plan.
+    numbers = itertools.count(1000)
+    monkeypatch.setattr(Exchange, "group_number", lambda _: next(numbers))
     waiting = Group(project, workers=2).train(3)
     assert planned.digest() == waiting.digest() == Group(project).train(3).digest()
     assert planned.reductions < waiting.reductions
@@ -229,3 +232,18 @@ def test_host_waits_for_its_gpu_before_the_slots_run_out(project, monkeypatch):
     monkeypatch.setattr(Exchange, "wait", lambda _: in_flight.clear())
     monkeypatch.setattr(Exchange, "confirm", lambda _: in_flight.clear())
     Group(write(project), workers=2).train(2)
+
+
+def test_scattering_collectives_give_each_rank_its_own_part(project):
+    code = """
+def factor(state, batch, progress):
+    rank = dist.get_rank()
+    own = torch.arange(8.0).view(4, 2)[rank]
+    total = torch.zeros(2)
+    dist.reduce_scatter_tensor(total, torch.arange(8.0))
+    assert torch.equal(total, 4 * own)
+    parts = torch.zeros(8)
+    dist.all_to_all_single(parts, torch.arange(8.0) + 10 * rank)
+    assert torch.equal(parts, torch.cat([own + 10 * sender for sender in range(4)]))
+    return 1"""
+    Group(project.linear(code), workers=2).train(2)

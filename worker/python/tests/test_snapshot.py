@@ -188,10 +188,9 @@ def test_private_parts_take_one_all_reduce_after_the_first_step():
         def submit(self, buffer, operation):
             sizes.append(len(buffer))
 
-    def count_all_reduces(text, previous, is_pipelined=True):
+    def count_all_reduces(text, previous):
         sizes.clear()
         peers = CountingPeers([0, 1], CPU)
-        peers.is_pipelined = is_pipelined
         tensors = {"queue": torch.rand(1 << 14), "json": from_text(text)}
         own = {rank: Splitter(CPU).split(tensors, Downloads()) for rank in peers.ranks}
         parts = gather(own, previous, peers, Downloads())
@@ -203,7 +202,6 @@ def test_private_parts_take_one_all_reduce_after_the_first_step():
     assert count == 2
     assert count_all_reduces("1" * 100, previous)[0] == 1
     assert count_all_reduces("1" * 1000, previous)[0] == 3
-    assert count_all_reduces("1", previous, is_pipelined=False)[0] == 2
 
 
 def test_packer_packs_like_pack_as_the_layout_changes():

@@ -5,22 +5,13 @@
 use convoy_common::ids::Generation;
 
 /// The length of the *control vector*, the array of i64 in which the counters are all-reduced.
-pub const CONTROL_ELEMENTS: usize = 8;
+pub const CONTROL_ELEMENTS: usize = 12;
 
 /// A loss of 1.0 in fixed point, which makes the sum independent of order. The resolution of 2^-20
 /// is finer than any display, and 2^43 samples with a loss of 1 fit.
 pub const LOSS_FIXED_ONE: f64 = 1_048_576.0;
 /// Each micro-batch's loss is clamped to this, to keep the total within i64.
 pub const MAX_LOSS: f64 = 1e9;
-
-/// Older workers expect exactly [`CONTROL_ELEMENTS`] words, so `skipped_samples` has no word of its
-/// own. It is stored in the word of `writers`, from this bit up.
-const SKIPPED_SHIFT: u32 = 24;
-/// `recent_checkpoints` shares that word too. It is 0 in all jobs that older workers accept.
-const RECENT_SHIFT: u32 = 48;
-/// `validations` and `stop_requests` share the word of `not_finite`. They are 0 in those jobs too.
-const VALIDATIONS_SHIFT: u32 = 32;
-const STOP_SHIFT: u32 = 48;
 
 /// What a member tells the others in each step, so that all decide alike whether to save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,7 +41,7 @@ pub struct Counts {
     pub writers: u64,
     /// Members that know of a recent checkpoint.
     pub recent_checkpoints: u64,
-    /// Corrupt samples; 0 in a group that is too old to count them.
+    /// Corrupt samples.
     pub skipped_samples: u64,
     /// When two members compute the same data to check each other, one adds its hash and the other
     /// subtracts its own. The total is 0 if they agree.
@@ -100,17 +91,17 @@ impl Counts {
     /// Packs the counters into the control vector, which is all-reduced by addition.
     pub fn to_control(self) -> [i64; CONTROL_ELEMENTS] {
         let bits = u64::cast_signed;
-        let skipped = self.skipped_samples << SKIPPED_SHIFT;
-        let recent = self.recent_checkpoints << RECENT_SHIFT;
-        let validations = self.validations << VALIDATIONS_SHIFT;
-        let stop_requests = self.stop_requests << STOP_SHIFT;
         [
             bits(self.samples),
             bits(self.hash_sum),
             bits(self.correct),
             self.loss_fixed,
-            bits(self.not_finite | validations | stop_requests),
-            bits(self.writers | skipped | recent),
+            bits(self.not_finite),
+            bits(self.validations),
+            bits(self.stop_requests),
+            bits(self.writers),
+            bits(self.recent_checkpoints),
+            bits(self.skipped_samples),
             bits(self.next_generation_sum),
             bits(self.comparison),
         ]
@@ -123,16 +114,14 @@ impl Counts {
             hash_sum: bits(1),
             correct: bits(2),
             loss_fixed: values[3],
-            not_finite: bits(4) % (1 << VALIDATIONS_SHIFT),
-            validations: (bits(4) % (1 << STOP_SHIFT)) >> VALIDATIONS_SHIFT,
-            stop_requests: bits(4) >> STOP_SHIFT,
-            // Word 5 holds `writers` in bits 0 to 23, `skipped_samples` in bits 24 to 47, and
-            // `recent_checkpoints` above them.
-            writers: bits(5) % (1 << SKIPPED_SHIFT),
-            skipped_samples: (bits(5) % (1 << RECENT_SHIFT)) >> SKIPPED_SHIFT,
-            recent_checkpoints: bits(5) >> RECENT_SHIFT,
-            next_generation_sum: bits(6),
-            comparison: bits(7),
+            not_finite: bits(4),
+            validations: bits(5),
+            stop_requests: bits(6),
+            writers: bits(7),
+            recent_checkpoints: bits(8),
+            skipped_samples: bits(9),
+            next_generation_sum: bits(10),
+            comparison: bits(11),
         }
     }
 }
@@ -142,21 +131,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_that_share_a_word_stay_apart_in_the_sum_of_the_largest_group() {
-        let status = CheckpointStatus {
-            is_writing: true,
-            is_recent: true,
-        };
-        let mut member = Counts::for_member(status, Generation(0));
-        member.skipped_samples = 1_000;
-        member.not_finite = 2;
-        member.validations = 1;
-        member.stop_requests = 1;
-        let sum = Counts::from_control(&member.to_control().map(|word| 8_192 * word));
-        assert_eq!(sum.not_finite, 16_384);
-        assert_eq!((sum.validations, sum.stop_requests), (8_192, 8_192));
-        assert_eq!(sum.writers, 8_192);
-        assert_eq!(sum.recent_checkpoints, 8_192);
-        assert_eq!(sum.skipped_samples, 8_192_000);
+    fn each_counter_returns_to_its_own_word() {
+        let words: [i64; CONTROL_ELEMENTS] = std::array::from_fn(|index| -1 - index as i64);
+        assert_eq!(Counts::from_control(&words).to_control(), words);
     }
 }

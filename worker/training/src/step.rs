@@ -305,8 +305,8 @@ impl Trainer {
         Ok(clock.map_or(Ok(()), |clock| clock.mark(mark))?)
     }
 
-    /// Whether the step sums only the last layer's gradients, and no buffers. CPUs always reduce
-    /// everything, for compatibility with older workers.
+    /// Whether the step sums only the last layer's gradients, and no buffers. Only the collector
+    /// of a GPU can set that layer apart.
     fn sums_head_only(&self) -> bool {
         self.model.is_frozen && self.device_type.is_gpu()
     }

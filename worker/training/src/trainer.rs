@@ -84,8 +84,6 @@ pub struct Trainer {
     pub(crate) readback: Readback,
     pub(crate) sample_outputs: SampleOutputs,
     pub(crate) checkpoint_status: CheckpointStatus,
-    /// See [`Trainer::count_skipped_samples`].
-    pub(crate) counts_skipped: bool,
     /// See [`Trainer::set_comparison`].
     pub(crate) comparison: u64,
     /// See [`Trainer::is_rolled_back`].
@@ -203,7 +201,6 @@ impl Trainer {
             readback: Readback::default(),
             sample_outputs: SampleOutputs::default(),
             checkpoint_status: CheckpointStatus::default(),
-            counts_skipped: false,
             comparison: 0,
             is_rolled_back: false,
             gradient_factor: 1.0,

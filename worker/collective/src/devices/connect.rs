@@ -28,10 +28,7 @@ impl DeviceGroup {
         let (device, timeouts) = (Device::open(ordinal)?, &self.gpus.timeouts);
         let bounce = BounceBuffer::new(&device)?;
         let (parent, revoked_slot) = self.gpus.replace_slot(ordinal);
-        let shrunk = match self.has_older_members {
-            true => Ok(None),
-            false => shrink::try_shrink(parent.as_ref(), &self.ring, timeouts),
-        };
+        let shrunk = shrink::try_shrink(parent.as_ref(), &self.ring, timeouts);
         // The parent is no longer needed, whether or not the shrink succeeded.
         if let Some(parent) = parent {
             parent.abort(timeouts);

@@ -75,7 +75,6 @@ impl fmt::Debug for GpuTimeouts {
 pub struct DeviceGroup {
     ring: Arc<TcpRing>,
     gpus: Arc<WorkerGpus>,
-    has_older_members: bool,
     stalls: Arc<GpuStalls>,
     /// Indexed by GPU ordinal. Set once the GPUs are connected, and never in a group of one.
     communicators: OnceLock<Vec<CommunicatorHandle>>,
@@ -115,19 +114,10 @@ impl DeviceGroup {
     pub fn new(ring: TcpRing, gpus: Arc<WorkerGpus>) -> Self {
         Self {
             gpus,
-            has_older_members: false,
             stalls: Arc::default(),
             ring: Arc::new(ring),
             communicators: OnceLock::new(),
         }
-    }
-
-    /// Makes the group behave like older builds, for compatibility with members that run one: host
-    /// buffers always use the ring, and communicators are never shrunk.
-    #[must_use]
-    pub fn with_older_members(mut self, has_older_members: bool) -> Self {
-        self.has_older_members = has_older_members;
-        self
     }
 
     /// The communicator for `buffer`, or `None` if the ring handles it (host memory, or a group of
@@ -211,15 +201,13 @@ impl Collective for DeviceGroup {
         let bounce_handle = first.filter(|_| fits_bounce_buffer);
         match self.handle_for(&*buffer)?.or(bounce_handle) {
             // Skip the tag check over the ring, since the caller's confirmation replaces it.
-            Some(handle) if self.needs_confirmation() => {
-                handle.enqueue(&self.ring, buffer, Request::Reduce(op), tag)
-            }
-            Some(_) | None => self.submit(buffer, op, tag, ReadyEvent::Queued),
+            Some(handle) => handle.enqueue(&self.ring, buffer, Request::Reduce(op), tag),
+            None => self.submit(buffer, op, tag, ReadyEvent::Queued),
         }
     }
 
     fn needs_confirmation(&self) -> bool {
-        !self.has_older_members
+        true
     }
 
     fn submit_copy(

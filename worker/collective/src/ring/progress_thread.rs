@@ -137,8 +137,7 @@ impl ProgressThread<'_> {
     }
 
     /// Whether an operation is sent in chunks, so that it can overlap with others. All ranks make
-    /// the same choice. Groups without shortcuts never use chunks: they either have members of an
-    /// older build that does not support them, or are so small that the ring has few hops.
+    /// the same choice. Groups without shortcuts never use chunks, since their ring has few hops.
     fn overlaps(&self, header: &Header) -> bool {
         let bytes = header.elements as usize * header.dtype.bytes();
         // Chunks cost extra system calls, so the first operation of a phase (bucket 0) uses none.
@@ -194,8 +193,6 @@ impl ProgressThread<'_> {
     fn ring_schedule(&self, header: &Header) -> Schedule {
         let Identity { rank, world, .. } = self.identity;
         let min_piece_bytes = match self.links.shortcuts.is_empty() {
-            // A group without shortcuts may have members of an older build, which expect the
-            // default piece size.
             true => 0,
             false => world as usize * PIPELINED_SEGMENT_BYTES,
         };

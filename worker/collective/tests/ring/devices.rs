@@ -176,24 +176,6 @@ fn step_mismatch_fails_the_checksum() {
 }
 
 #[test]
-fn host_buffers_use_the_ring_if_a_member_is_older() {
-    gpu::install();
-    parallel_map(&ring_setups(2), |setup| {
-        let group = DeviceGroup::new(
-            setup.connect(TIMEOUT).unwrap(),
-            WorkerGpus::new(1, default_timeouts()),
-        )
-        .with_older_members(true);
-        group.connect_devices().unwrap();
-        let counts = Arc::new(HostBuffer::new(vec![1_i64]));
-        let reduce = [reduce, reduce_in_step][group.rank().0 as usize];
-        reduce(&group, counts.clone(), ReduceOp::Sum, 0).unwrap();
-        assert_eq!(**counts.values(), [2]);
-        group
-    });
-}
-
-#[test]
 fn values_are_copied_from_the_holders() {
     let groups = groups(3);
     parallel_map(&groups, |group| {

@@ -38,8 +38,6 @@ class Peers:
         # The indexes of the present ranks, on this worker or on others.
         self.ranks = ranks
         self.device = device
-        # False if a worker of an older release takes part, which waits for each header.
-        self.is_pipelined = True
         self.plan = Plan()
 
     @property
@@ -110,7 +108,6 @@ class GroupPeers(Peers):
     def __init__(self, exchange: convoy_native.Exchange, size: int, device: torch.device) -> None:
         super().__init__(range(size), device)
         self.exchange = exchange
-        self.is_pipelined = exchange.is_pipelined()
         group_number = exchange.group_number()
         if GroupPeers.latest_plan.group_number != group_number:
             GroupPeers.latest_plan = Plan(group_number)

@@ -121,10 +121,10 @@ class ShardGroup(ProcessGroup):
         self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None
     ) -> Any:
         totals = [
-            AllReduce("reduce_scatter", in_rows(tensor), operation_of(opts)).send()
+            AllReduce("reduce_scatter", tensor.flatten(), operation_of(opts)).send()
             for tensor in inputs
         ]
-        return deliver(outputs, [own_part(total.flatten()) for total in totals])
+        return deliver(outputs, [own_part(total) for total in totals])
 
     def alltoall(self, outputs: list[Tensor], inputs: list[Tensor], opts: Any = None) -> Any:
         parts = Gather("all_to_all", stack("all_to_all", inputs)).send()
@@ -140,8 +140,8 @@ class ShardGroup(ProcessGroup):
     ) -> Any:
         if len({*output_sizes, *input_sizes}) > 1:
             refuse("all_to_all_single with parts of different sizes", "pad them to one size")
-        tensors = Gather("all_to_all", in_rows(tensor)).send()
-        return deliver([output], [own_part(tensors.flatten(1))])
+        tensors = Gather("all_to_all", tensor.flatten()).send()
+        return deliver([output], [own_part(tensors)])
 
     # Since 2.13, torch calls these methods by other names.
     all_gather_single = _allgather_base
@@ -155,20 +155,7 @@ def called_name(collective: str) -> str:
     """torch builds each collective of objects from several of tensors, the first of which sends
     sizes. Their own name keeps a rank from taking another rank's tensor for a size.
     """
-    rank = Rank.current
-    if rank.lockstep and not rank.lockstep.peers.is_pipelined:
-        # Workers of older releases take part, and their signatures have the plain name.
-        return collective
-    return rank.object_collective or collective
-
-
-def in_rows(tensor: Tensor) -> Tensor:
-    """One row for each rank, which is the shape in the signatures of older releases. A tensor that
-    can't be split evenly is flattened instead; see `own_part`.
-    """
-    size = Rank.world.size
-    columns, remainder = divmod(tensor.numel(), size)
-    return tensor.flatten() if remainder else tensor.reshape(size, columns)
+    return Rank.current.object_collective or collective
 
 
 def own_part(tensor: Tensor) -> Tensor:

@@ -213,8 +213,7 @@ class Sequencer:
         """Call this after the last call of a complete step."""
         if self.unchecked:
             self.check_headers()
-        if self.peers.is_pipelined:
-            self.peers.plan.calls = self.made
+        self.peers.plan.calls = self.made
 
     def abandon(self) -> None:
         """Call this when a rank has raised an error. If it has computed with invalid results of

@@ -49,9 +49,9 @@ class GradientSums(BucketSums):
         # While `LossChecks.backward_with_digests` sets this, it receives each gradient's digest.
         self.digests: dict[int, str] | None = None
 
-    def arrange_buckets(self, separates_frozen: bool) -> list[int]:
+    def arrange_buckets(self) -> list[int]:
         """Call between steps. Returns the buckets whose parameters were all frozen at the start."""
-        self.arrange([int(separates_frozen and not is_frozen) for is_frozen in self.starts_frozen])
+        self.arrange([int(not is_frozen) for is_frozen in self.starts_frozen])
         return [
             bucket
             for bucket, members in enumerate(self.members)

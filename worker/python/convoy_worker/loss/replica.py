@@ -106,9 +106,9 @@ class LossReplica(Replica):
     def trained_sizes(self) -> list[int]:
         return [parameter.numel() for parameter in self.gradients.parameters]
 
-    def arrange_buckets(self, separates_frozen: bool) -> tuple[list[list[int]], list[int]]:
+    def arrange_buckets(self) -> tuple[list[list[int]], list[int]]:
         """Returns the parameter indexes in each bucket, and the buckets that started frozen."""
-        frozen_buckets = self.gradients.arrange_buckets(separates_frozen)
+        frozen_buckets = self.gradients.arrange_buckets()
         return self.gradients.members, frozen_buckets
 
     def allocate_bucket(self, bucket: int) -> Tensor:

@@ -109,7 +109,7 @@ def gather(
     # Before the first step, each worker has only the part of its own rank 0, whose size may differ
     # from that on other workers. With a single rank, that case can't be recognised.
     is_known_to_all = len(known) == len(previous) > 1
-    if peers.is_pipelined and is_known_to_all:
+    if is_known_to_all:
         parts = gather_alike(own, {rank: known[rank] for rank in peers.ranks}, peers, downloads)
         if parts:
             return parts
@@ -156,7 +156,7 @@ def gather_alike(
 
 
 def gather_any(own: dict[int, OwnPart], peers: Peers) -> dict[int, PrivatePart]:
-    """Workers of earlier releases make these same all-reduces."""
+    """Gathers parts of any size, with two all-reduces."""
     vectors = {
         rank: [part.packed, pack_text(json.dumps(part.describe_large()) if part.large else "")]
         for rank, part in own.items()
@@ -245,9 +245,6 @@ def all_reduce(buffer: Tensor, operation: Operation, peers: Peers) -> None:
     """Waits as little as possible. After an abort the result may be wrong, but then the step's last
     all-reduce fails, and the step is not committed.
     """
-    if not peers.is_pipelined:
-        peers.reduce(buffer, operation)
-        return
     peers.submit(buffer, operation)
     if peers.runs_ahead and not buffer.is_cpu:
         peers.wait_on_gpu()

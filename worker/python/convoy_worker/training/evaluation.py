@@ -138,8 +138,6 @@ class Evaluation:
         """
         if self.shard is not None and self.shard != shard:
             states = [copy_states(metric) for metric in self.all_metrics()]
-            # Outputs are appended one by one, so that without any this is still the (sums, states)
-            # pair that workers of older releases expect.
             self.shards[self.shard] = (add_up(self.sums), states, *self.outputs)
             self.reset()
         self.shard = shard

@@ -181,7 +181,7 @@ methods! {
 
     // Only for a script without ranks.
     impl Replica as "loss.replica.LossReplica" {
-        fn arrange_buckets(separates_frozen: bool) -> (Vec<Vec<usize>>, Vec<usize>);
+        fn arrange_buckets() -> (Vec<Vec<usize>>, Vec<usize>);
         fn allocate_bucket(bucket: usize) -> TensorBuffer;
         fn current_flags() -> Vec<u8>;
         fn set_flags(flags: &[i32]);

@@ -42,9 +42,6 @@ class Exchange:
     def group_number(self):
         return self.number
 
-    def is_pipelined(self):
-        return True
-
     def submit(self, tensor, is_max):
         self.connection.send(Reduction(tensor.numpy(), is_max))
         result = self.connection.recv()

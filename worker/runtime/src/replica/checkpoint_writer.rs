@@ -21,7 +21,7 @@ use convoy_checkpoint::{
 use convoy_collective::{AbortHandle, CollectiveError};
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, JobId, Rank, StepIndex};
-use convoy_engine::{EngineError, GroupVersion};
+use convoy_engine::EngineError;
 use convoy_membership::DueCheckpoint;
 use convoy_step::slice_copy::{SliceContent, SliceCopy};
 
@@ -74,9 +74,6 @@ pub(super) struct CheckpointWriter {
     writers: Writers,
     /// Metadata that describes how to use the model, stored in each slice.
     metadata: BTreeMap<String, String>,
-    /// The group's version decides what slices include of `metadata`, since both copies of a
-    /// checkpoint must be identical.
-    pub(super) version: GroupVersion,
     /// The step of the checkpoint that this group has restored, if any.
     pub(super) restored_step: Option<StepIndex>,
     /// The slice to write, as (rank, world size). `None` if other ranks write full copies.
@@ -134,7 +131,6 @@ impl CheckpointWriter {
             attempt: Attempt::default(),
             writers: Writers::AllRanks,
             metadata: BTreeMap::new(),
-            version: GroupVersion::NEWEST,
             restored_step: None,
             own_slice: Some((Rank(0), 1)),
             state: WriterState::Idle(SliceCopy::default()),
@@ -233,7 +229,7 @@ impl CheckpointWriter {
             identity,
             is_final: due.is_final,
             writers: self.writers.clone(),
-            metadata: self.slice_metadata(),
+            metadata: self.metadata.clone(),
         };
         let label = format!("rank {rank}'s part of the checkpoint of step {step}");
         let retry = event_queue.write_errors.track_write(label);
@@ -252,17 +248,6 @@ impl CheckpointWriter {
             retry_guard,
         };
         Ok(())
-    }
-
-    fn slice_metadata(&self) -> BTreeMap<String, String> {
-        if self.version < GroupVersion::CLASSES {
-            return BTreeMap::new();
-        }
-        let mut metadata = self.metadata.clone();
-        if self.version < GroupVersion::SAMPLE_ORDER {
-            metadata.remove(SAMPLE_ORDER_KEY);
-        }
-        metadata
     }
 
     fn skip(&mut self, due: DueCheckpoint) {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use convoy_common::goodput::Activity;
 use convoy_common::ids::Phase;
 use convoy_data::stream::WaitCheck;
-use convoy_engine::{EngineError, GroupVersion};
+use convoy_engine::EngineError;
 use convoy_membership::{Successor, WorkerTask, all_ready_to_switch};
 
 use super::group::JoinedGroup;
@@ -36,15 +36,10 @@ pub(super) struct DataWaits {
 impl Training {
     /// Returns the agenda's next task. With streamed data, it inserts a checkpoint before an
     /// evaluation that may stop the job early, because such an evaluation can't be postponed.
-    pub(super) fn next_task(
-        &self,
-        successor: Option<Successor>,
-        group: &JoinedGroup,
-    ) -> WorkerTask {
+    pub(super) fn next_task(&self, successor: Option<Successor>) -> WorkerTask {
         let task = self.agenda.next_task(successor);
-        let may_need_checkpoint = matches!(task, WorkerTask::Step { .. })
-            && self.loaded.files.is_streamed()
-            && group.version >= GroupVersion::POSTPONED_EVALUATIONS;
+        let may_need_checkpoint =
+            matches!(task, WorkerTask::Step { .. }) && self.loaded.files.is_streamed();
         if !may_need_checkpoint {
             return task;
         }
@@ -54,22 +49,21 @@ impl Training {
     }
 
     /// Tells the wait callback whether `task` may be postponed. Call before each task.
-    pub(super) fn allow_postponing(&self, task: WorkerTask, group: &JoinedGroup) {
+    pub(super) fn allow_postponing(&self, task: WorkerTask) {
         let reads_data = matches!(task, WorkerTask::Step { .. } | WorkerTask::Evaluate { .. });
-        let can_postpone = reads_data && self.can_postpone(group);
+        let can_postpone = reads_data && self.can_postpone();
         self.data_waits
             .can_postpone
             .store(can_postpone, Ordering::Relaxed);
     }
 
-    /// Whether `group` may leave the next step or evaluation to another. All members agree on it.
-    fn can_postpone(&self, group: &JoinedGroup) -> bool {
+    /// Whether the group may leave the next step or evaluation to another. All members agree on it.
+    fn can_postpone(&self) -> bool {
         match self.agenda.position().phase {
             Phase::Train => true,
             Phase::Evaluate => {
                 let best = self.loaded.engine.state_counts().best;
-                group.version >= GroupVersion::POSTPONED_EVALUATIONS
-                    && !self.agenda.may_stop_early(best)
+                !self.agenda.may_stop_early(best)
             }
             Phase::Finish => false,
         }
@@ -111,7 +105,7 @@ impl Training {
 
     /// Returns once no member is waiting for the store, or all are ready to switch.
     pub(super) fn wait_for_store(&mut self, group: &JoinedGroup) -> Result<(), EngineError> {
-        while self.loaded.files.is_streamed() && self.can_postpone(group) {
+        while self.loaded.files.is_streamed() && self.can_postpone() {
             // In each round, the members sum two values: 1 if the member's store is stalled, and
             // the generation that it is ready to switch to (0 for none).
             let armed = self.builder.armed_generation();

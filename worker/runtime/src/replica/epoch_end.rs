@@ -19,7 +19,7 @@ pub(crate) struct EpochEnd {
     pub(crate) counts: EvaluationCounts,
     /// The counts on the validation split, if there is one.
     pub(crate) validation: Option<EvaluationCounts>,
-    /// `None` if no sample was skipped, or if the group did not count them.
+    /// `None` if no sample was skipped.
     pub(crate) skipped: Option<SkippedSamples>,
     pub(crate) sums: EpochSums,
 }
@@ -63,7 +63,6 @@ impl EpochEnd {
         if self.counts.samples == 0 && self.counts.loss == NO_LOSS {
             return Vec::new();
         }
-        // A group with a worker of an older release measures only a prefix of `names`.
         let values = |counts: &EvaluationCounts| -> Vec<f64> {
             let mut remaining = counts.metrics.iter().copied();
             let value = |name: &String| match name.as_str() {

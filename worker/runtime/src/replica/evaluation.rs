@@ -22,7 +22,7 @@ impl Training {
         group: &JoinedGroup,
         sender: &EventSender,
     ) -> Result<(), EngineError> {
-        let (mut validation, mut validation_skipped) = (None, None);
+        let (mut validation, mut validation_skipped) = (None, 0);
         if self.loaded.job.plan.evaluation.validation_samples > 0 {
             validation = Some(self.evaluate_split(Split::Validation, group)?);
             validation_skipped = self.loaded.engine.skipped_samples();
@@ -75,20 +75,16 @@ impl Training {
 
     /// The epoch's skipped samples. Call right after the test evaluation, with the validation
     /// split's count.
-    fn skipped_samples(
-        &self,
-        epoch: EpochIndex,
-        validation: Option<u64>,
-    ) -> Option<SkippedSamples> {
+    fn skipped_samples(&self, epoch: EpochIndex, validation: u64) -> Option<SkippedSamples> {
         let train_samples = self.loaded.job.plan.samples.epoch_samples(epoch);
         let sizes = self.loaded.job.plan.evaluation;
         let skips = self.progress.epoch_skips;
         let skipped = SkippedSamples {
             train: skips.skipped,
             train_samples,
-            test: self.loaded.engine.skipped_samples()?,
+            test: self.loaded.engine.skipped_samples(),
             test_samples: sizes.samples,
-            validation: validation.unwrap_or(0),
+            validation,
             validation_samples: sizes.validation_samples,
             is_lower_bound: skips.samples < train_samples,
         };

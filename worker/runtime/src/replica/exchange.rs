@@ -34,11 +34,11 @@ pub(super) fn all_reduce(
 }
 
 /// The purpose of an exchange. Each topic has its own range of tags, so that exchanges can't be
-/// confused. The order determines the tags, so new topics go last.
+/// confused.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Topic {
     Folders,
-    Handshake,
+    Clock,
     Checkpoint,
     Benchmark,
     Roles,

@@ -10,14 +10,13 @@ use convoy_common::diagnostic::Diagnostic;
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::{Activity, TimeAccount};
 use convoy_common::ids::{Attempt, Generation, Rank, StepIndex};
-use convoy_engine::{Comparison, Engine, EngineError, Group, GroupReducer, GroupVersion};
+use convoy_engine::{Comparison, Engine, EngineError, Group, GroupReducer};
 use convoy_membership::{Input, Member, MemberList, StartPoint, StateSource, TrainingPosition};
 
 use super::Event;
 use super::checkpoint_writer::SaveError;
 use super::exchange::{GroupExchange, Topic, all_reduce};
 use super::folders::FolderLayout;
-use super::handover::legacy::LegacyLayout;
 use super::handover::{Handover, HandoverError, StateInfo, hand_over};
 use super::restore::{Checkpoint, restore};
 use super::roles::Roles;
@@ -51,7 +50,6 @@ pub(super) struct JoinedGroup {
     pub(super) folders: FolderLayout,
     /// When the group formed, by rank 0's clock.
     pub(super) formed_unix_ms: u64,
-    pub(super) version: GroupVersion,
 }
 
 impl JoinedGroup {
@@ -184,9 +182,9 @@ impl Training {
         let JoinedGroup { attempt, ring, .. } = joined;
         let engine = &mut self.loaded.engine;
         let has_spares = joined.roles.owners() < ring.world();
-        let reductions = engine.prepare_reductions(has_spares, joined.version)?;
+        let reductions = engine.prepare_reductions(has_spares)?;
         let reducer = GroupReducer::new(Arc::clone(ring), reductions);
-        engine.connect(self.liveness.instrument(reducer), joined.version);
+        engine.connect(self.liveness.instrument(reducer));
         self.liveness.watch_gpu(ring.gpu_stalls());
         // Reset the reduction count, which may differ between members if the previous ring failed.
         self.liveness.on_group_entered();
@@ -196,12 +194,9 @@ impl Training {
             joined.folders.storage_mode,
             |rank, world| engine.slice_len(rank, world),
         )?;
-        self.checkpoints.version = joined.version;
         self.watch_data_waits(joined);
         self.checks.set_group(&joined.roles.shards, ring.rank());
-        if joined.version >= GroupVersion::SPARES {
-            self.compare_members(joined, Comparison::NewGroup)?;
-        }
+        self.compare_members(joined, Comparison::NewGroup)?;
         self.prefetch(joined)?;
         Ok(self.compare_members(joined, Comparison::NewOwners)?)
     }
@@ -229,7 +224,6 @@ impl Training {
             rank: ring.rank(),
             world: ring.world(),
             shards: &joined.own_member.shards,
-            version: joined.version,
             sum: &sum,
         };
         call(&mut *self.loaded.engine, &group)
@@ -286,10 +280,6 @@ impl Training {
             generation,
             source,
             receivers,
-            legacy: (group.version < GroupVersion::HANDOVER_MESSAGE).then(|| LegacyLayout {
-                metric_count: self.loaded.engine.legacy_metric_count(group.version),
-                has_skipped_samples: group.version >= GroupVersion::SKIPPED_SAMPLES,
-            }),
         };
         self.record_time(Activity::Recovery);
         let local = StateInfo {
@@ -325,10 +315,6 @@ impl Training {
                 ?receivers,
                 "the state was handed over"
             );
-            // Newer groups check their new members in `activate_group` instead.
-            if group.version < GroupVersion::SPARES {
-                self.compare_members(group, Comparison::Handover)?;
-            }
         }
         Ok(synced.state_digest)
     }
@@ -347,7 +333,6 @@ impl Training {
         let readers = joined.folders.readers(first);
         let (last, others) = readers.split_last().unwrap_or((&first, &[]));
         let mut exchange = GroupExchange::new(Topic::Checkpoint, ring);
-        let has_shortcuts = joined.members.has_shortcuts;
         for reader in others {
             // Only `reader` tries to restore. Then all members exchange whether it succeeded (1) or
             // not.
@@ -361,15 +346,10 @@ impl Training {
                 }
                 Some(Err(error)) => return Err(error),
             };
-            let results = match has_shortcuts {
-                true => exchange.all_reduce_max(vec![was_read.into()])?,
-                // Older workers expect an all-gather here.
-                false => exchange.all_gather(was_read.into())?,
-            };
-            if results.contains(&1) {
+            if exchange.all_reduce_max(vec![was_read.into()])? == [1] {
                 return Ok(*reader);
             }
-            if has_shortcuts && *reader == first {
+            if joined.members.has_shortcuts && *reader == first {
                 // The coordinator sent the list of slices only to the first reader, which has
                 // failed. Share the list, so that the next reader can try.
                 checkpoint.manifest.slices = exchange.concatenate(&checkpoint.manifest.slices)?;

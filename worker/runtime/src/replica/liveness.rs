@@ -291,7 +291,7 @@ impl Liveness {
         result
     }
 
-    /// Like `wait`, but for a reduction that older workers don't count. The wait must still be
+    /// Like `wait`, but for anything other than a step's own reductions. The wait must still be
     /// reported, or the coordinator would conclude that this worker hangs.
     pub(super) fn wait_uncounted<T>(&self, wait: impl FnOnce() -> T) -> T {
         pauses::record_progress();

@@ -26,7 +26,6 @@ mod folders;
 mod generations;
 mod group;
 mod handover;
-mod handshake;
 mod interruption;
 mod last_checkpoint;
 mod liveness;

@@ -13,13 +13,12 @@ use convoy_collective::{
     AbortHandle, Collective, CollectiveError, DeviceGroup, RingListener, TcpRing, WorkerGpus,
 };
 use convoy_common::ids::{Attempt, Generation, Rank};
-use convoy_engine::GroupVersion;
 use convoy_membership::{Input, MemberList, NextGroup, Successor};
 
 use super::Checkpoint;
+use super::exchange::{GroupExchange, Topic};
 use super::folders::FolderDetector;
 use super::group::JoinedGroup;
-use super::handshake::handshake;
 use super::ring::connect_ring;
 use super::roles::Roles;
 use super::stopwatch::unix_ms;
@@ -139,7 +138,7 @@ impl GroupBuilder {
         })
     }
 
-    /// Connects to `members` and runs the handshake. Used for both the current and the next group.
+    /// Connects to `members` and gathers their roles. Used for both the current and the next group.
     pub(super) fn build_group(
         &self,
         attempt: Attempt,
@@ -152,20 +151,17 @@ impl GroupBuilder {
         let mut folder_detector = self.folders.lock().unwrap_or_else(PoisonError::into_inner);
         let layout = folder_detector.detect(&ring, attempt)?;
         drop(folder_detector);
-        let (formed_unix_ms, version) = handshake(&ring, unix_ms())?;
+        let clocks = GroupExchange::new(Topic::Clock, &ring).all_gather(unix_ms())?;
         let roles = Roles::gather(&ring, members, own_index, listed_receivers)?;
-        let has_older_members = version < GroupVersion::NCCL_STEPS;
-        let ring = self.with_devices(ring, has_older_members);
         Ok(JoinedGroup {
             attempt,
             own_member: members.listed[own_index].clone(),
             members: members.clone(),
             roles,
             abort: abort.clone(),
-            ring,
+            ring: self.with_devices(ring),
             folders: layout,
-            formed_unix_ms,
-            version,
+            formed_unix_ms: clocks[0].unsigned_abs(),
         })
     }
 
@@ -178,16 +174,12 @@ impl GroupBuilder {
         abort: &AbortHandle,
     ) -> Result<Arc<dyn Collective>, CollectiveError> {
         let ring = connect_ring(&self.listener, attempt, members, own_index, abort)?;
-        // This group has no version handshake, so assume that it includes older workers.
-        let has_older_members = true;
-        Ok(self.with_devices(ring, has_older_members))
+        Ok(self.with_devices(ring))
     }
 
-    fn with_devices(&self, ring: TcpRing, has_older_members: bool) -> Arc<dyn Collective> {
+    fn with_devices(&self, ring: TcpRing) -> Arc<dyn Collective> {
         match &self.gpus {
-            Some(gpus) => Arc::new(
-                DeviceGroup::new(ring, Arc::clone(gpus)).with_older_members(has_older_members),
-            ),
+            Some(gpus) => Arc::new(DeviceGroup::new(ring, Arc::clone(gpus))),
             None => Arc::new(ring),
         }
     }

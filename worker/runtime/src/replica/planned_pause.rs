@@ -11,7 +11,7 @@ use std::time::Duration;
 use convoy_common::goodput::Activity;
 use convoy_common::ids::EpochIndex;
 use convoy_common::timeline::PAUSE_EPOCH_VARIABLE;
-use convoy_engine::{EngineError, GroupVersion};
+use convoy_engine::EngineError;
 use convoy_membership::{DueCheckpoint, all_ready_to_switch};
 
 use super::EventSender;
@@ -48,9 +48,6 @@ impl Training {
         &mut self,
         group: &JoinedGroup,
     ) -> Result<PlannedPause, EngineError> {
-        if group.version < GroupVersion::PLANNED_PAUSES {
-            return Ok(PlannedPause::default());
-        }
         let text = std::env::var(PAUSE_EPOCH_VARIABLE).unwrap_or_default();
         let own: Option<u32> = text.parse().ok();
         // Each member fills its own entry, with a negative number for no pause.

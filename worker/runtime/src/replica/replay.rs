@@ -13,7 +13,7 @@ use convoy_common::metrics::Metric;
 use convoy_common::order::mix;
 use convoy_common::spec::JobSpec;
 use convoy_data::{Files, Split};
-use convoy_engine::{EngineError, EngineLoader, Group, GroupVersion, ProfileDetail, StepRequest};
+use convoy_engine::{EngineError, EngineLoader, Group, ProfileDetail, StepRequest};
 use convoy_inputs::Progress;
 use convoy_membership::Agenda;
 use convoy_replay::diagnosis::Diagnosis;
@@ -70,11 +70,9 @@ impl Replay {
     ) -> Result<Self, EngineError> {
         let mut loaded = LoadedJob::load(spec, files, me, loader)?;
         // `false`: there are no spares. With one member, the reductions have nothing to add up.
-        loaded
-            .engine
-            .prepare_reductions(false, GroupVersion::NEWEST)?;
+        loaded.engine.prepare_reductions(false)?;
         let reducer = Arc::new(TickingReducer(Arc::clone(&progress)));
-        loaded.engine.connect(reducer, GroupVersion::NEWEST);
+        loaded.engine.connect(reducer);
         Ok(Self {
             agenda: loaded.agenda(),
             shards: (0..loaded.spec.data_shards()).map(ShardIndex).collect(),
@@ -245,7 +243,6 @@ impl Replay {
             rank: Rank(0),
             world: 1,
             shards: &self.shards,
-            version: GroupVersion::NEWEST,
             // In a group of one, the sum of the values is the values themselves.
             sum: &Ok,
         };

@@ -4,7 +4,7 @@
 //! **Invariant:** all members of a group have the same counts, since each generation starts at 0.
 
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_engine::{EngineError, GroupVersion};
+use convoy_engine::EngineError;
 
 use super::group::JoinedGroup;
 use super::interruption::Interruption;
@@ -58,10 +58,7 @@ impl SkippedStretch {
 }
 
 impl Training {
-    pub(super) fn count_skipped_step(&mut self, is_skipped: bool, group: &JoinedGroup) {
-        if group.version < GroupVersion::SKIPPED_STRETCHES {
-            return;
-        }
+    pub(super) fn count_skipped_step(&mut self, is_skipped: bool) {
         self.skipped_stretch.record(is_skipped);
         if is_skipped && self.skipped_stretch.calls_for_checkpoint() {
             self.agenda.request_checkpoint();

@@ -19,7 +19,7 @@ use convoy_collective::CollectiveError;
 use convoy_common::goodput::{TimeSpent, Waits};
 use convoy_common::ids::Phase;
 use convoy_common::lost_time::scale;
-use convoy_engine::{EngineError, GroupVersion};
+use convoy_engine::EngineError;
 use convoy_step::times::StepTimes;
 
 use super::EventSender;
@@ -177,8 +177,8 @@ impl NotedStep {
 
 impl Training {
     /// Notes the latest step, which took `elapsed`. The member's own wait for data counts at once,
-    /// and is all that counts if the group fails first or has older workers.
-    pub(super) fn note_step(&mut self, elapsed: Duration, group: &JoinedGroup) {
+    /// and is all that counts if the group fails first.
+    pub(super) fn note_step(&mut self, elapsed: Duration) {
         let mut step = NotedStep::new(self.loaded.engine.times(), elapsed);
         if self.loaded.engine.validation_time().is_some() {
             // The computation includes the validation, of which the members have unequal shares.
@@ -186,9 +186,7 @@ impl Training {
             step.update_us = 0;
         }
         self.progress.time.waits.data_us += step.data_us;
-        if group.version >= GroupVersion::STEP_WAITS {
-            self.step_notes.steps.push(step);
-        }
+        self.step_notes.steps.push(step);
     }
 
     /// After a step: compares the members' notes if that is due, or if no step of this group

@@ -13,7 +13,7 @@ use convoy_common::digest::StateDigest;
 use convoy_common::goodput::Activity;
 use convoy_common::hangs::Work;
 use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, ShardIndex};
-use convoy_engine::{Comparison, EngineError, GroupVersion, StepRequest};
+use convoy_engine::{Comparison, EngineError, StepRequest};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_step::activity;
 use convoy_step::counts::CheckpointStatus;
@@ -169,11 +169,8 @@ impl Training {
         self.skipped_stretch = SkippedStretch::default();
         let spec = &self.loaded.spec;
         let keeps_epochs = spec.keeps_best_checkpoint() || spec.checkpoints.keep_every.is_some();
-        let all_wait = group.version >= GroupVersion::KEPT_CHECKPOINTS;
-        self.agenda.keep_epoch_checkpoints(keeps_epochs && all_wait);
-        if group.version >= GroupVersion::POSTPONED_EVALUATIONS {
-            self.agenda.inherit_checkpoint();
-        }
+        self.agenda.keep_epoch_checkpoints(keeps_epochs);
+        self.agenda.inherit_checkpoint();
         // Save a due checkpoint before waiting for the store of streamed data, since saving needs
         // no data.
         if let WorkerTask::Save(due) = self.agenda.next_task(None) {
@@ -186,8 +183,8 @@ impl Training {
         }
         loop {
             let successor = self.switch.as_ref().map(PreparedSwitch::successor);
-            let task = self.next_task(successor, group);
-            self.allow_postponing(task, group);
+            let task = self.next_task(successor);
+            self.allow_postponing(task);
             self.liveness.start_task(self.agenda.position());
             crate::current_task::start(task, self.agenda.position().step, &group.ring);
             self.profile_before(task, sender);
@@ -258,10 +255,9 @@ impl Training {
         let (completed, elapsed) = (self.completed(), self.take_step_time());
         self.progress
             .record_step(completed, epoch, &report, group.roles.owners(), elapsed);
-        self.note_step(elapsed, group);
-        if let Some(skipped) = self.loaded.engine.skipped_samples() {
-            self.progress.epoch_skips.add(report.samples, skipped);
-        }
+        self.note_step(elapsed);
+        let skipped = self.loaded.engine.skipped_samples();
+        self.progress.epoch_skips.add(report.samples, skipped);
         let learning_rate = self.loaded.engine.learning_rate();
         let values = self.loaded.engine.take_logged_values();
         if self.loaded.spec.python.is_some() {
@@ -275,7 +271,7 @@ impl Training {
         if report.skipped {
             self.diagnose(step, group, sender);
         }
-        self.count_skipped_step(report.skipped, group);
+        self.count_skipped_step(report.skipped);
         self.compare_members(group, Comparison::Step)?;
         self.check_state(group, sender)?;
         self.compare_step_notes(group, self.switch.is_some(), sender)

@@ -48,9 +48,8 @@ impl Trainer {
     /// If libtorch fails.
     pub fn canary(&mut self, samples: usize) -> Result<StateDigest, TrainingError> {
         let mut canary = self.with_fixed_weights(|trainer| trainer.fixed_batch_digest(samples))?;
-        // In adversarial f16 training, older builds don't scale the loss when they perturb images,
-        // so they must not join this build's group. The fixed images may not show that difference,
-        // so flip an arbitrary bit of the digest.
+        // Jobs that were stored without a loss scale for perturbing images had other bits. The
+        // fixed images may not show that difference, so flip an arbitrary bit of the digest.
         let scales_adversarial_loss = self.adversary.is_some() && self.precision == Precision::F16;
         canary.0[13] ^= u8::from(scales_adversarial_loss);
         Ok(canary)

@@ -10,19 +10,10 @@ use crate::readback::{Readback, ReadbackKind};
 use crate::trainer::Trainer;
 
 impl Trainer {
-    /// Turns the count of skipped samples on or off. It must be off while the group has a worker of
-    /// an older build: the count shares a word with another counter, which that worker would
-    /// misread.
-    pub fn count_skipped_samples(&mut self, is_on: bool) {
-        self.counts_skipped = is_on;
-    }
-
-    /// The corrupt samples that all members skipped in the latest step or evaluation, if counting
-    /// is on.
+    /// The corrupt samples that all members skipped in the latest step or evaluation.
     #[must_use]
-    pub fn skipped_samples(&self) -> Option<u64> {
-        let skipped = || self.reduced_counts().skipped_samples;
-        self.counts_skipped.then(skipped)
+    pub fn skipped_samples(&self) -> u64 {
+        self.reduced_counts().skipped_samples
     }
 
     /// Drops results left unread by an interrupted step or evaluation.
@@ -55,9 +46,7 @@ impl Trainer {
         loss: &Tensor,
         counts: &mut Counts,
     ) -> Result<(), TchError> {
-        if self.counts_skipped {
-            counts.skipped_samples += batch.skipped;
-        }
+        counts.skipped_samples += batch.skipped;
         let is_classifier = self.task().is_classifier;
         if self.device_type.is_gpu() {
             counts.samples += batch.len() as u64;
@@ -92,22 +81,15 @@ impl Trainer {
             .write(0..CONTROL_ELEMENTS, |values: &mut [i64]| {
                 values.copy_from_slice(&counts.to_control());
             });
-        // With NCCL, the counts carry a checksum that confirms all other reductions, so they go
-        // last.
-        let submit_other = || other.into_iter().for_each(|other| self.gate.submit(other));
-        if self.gate.needs_confirmation() {
-            submit_other();
-            self.gate.finish()?;
-            self.gate.submit(self.control_reduction());
-        } else {
-            if self.device_type.is_gpu() {
-                // Wait first, or other members would get these counts even if this one aborts its
-                // NCCL reductions.
-                self.gate.finish()?;
-            }
-            self.gate.submit(self.control_reduction());
-            submit_other();
+        if let Some(other) = other {
+            self.gate.submit(other);
         }
+        // With NCCL, the counts carry a checksum that confirms all other reductions, so those must
+        // be complete.
+        if self.gate.needs_confirmation() {
+            self.gate.finish()?;
+        }
+        self.gate.submit(self.control_reduction());
         Ok(())
     }
 

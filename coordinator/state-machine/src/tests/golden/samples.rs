@@ -1,6 +1,6 @@
 //! Golden-file samples of commands, outcomes and cluster states.
 
-use convoy_common::goodput::TimeAccount;
+use convoy_common::goodput::{ReferenceRate, TimeAccount, TimeSpent};
 use convoy_common::ids::{Generation, JobId, ReplicaId, SlotIndex, StepIndex, WorkerId};
 
 use super::super::fixtures::*;
@@ -202,9 +202,7 @@ pub(super) fn elastic_commands() -> Vec<Command> {
         Command::RecordProgress {
             by: worker0_fence(&job("digits-1"), 1),
             progress: Progress {
-                time: Some(Box::new(TimeAccount::from_array([
-                    9, 8, 7, 6, 5, 4, 3, 2, 1, 1_000,
-                ]))),
+                time: Some(Box::new(time_account())),
                 ..progress(12)
             },
         },
@@ -508,4 +506,23 @@ pub(super) fn counted_state() -> Cluster {
         reason: "no more".to_owned(),
     });
     scenario.cluster
+}
+
+fn time_account() -> TimeAccount {
+    TimeAccount {
+        spent: TimeSpent {
+            steps_us: 8,
+            evaluation_us: 7,
+            checkpoints_us: 6,
+            recovery_us: 5,
+            waiting_us: 4,
+            rework_us: 3,
+        },
+        pace: ReferenceRate {
+            members: 2,
+            samples: 1,
+            steps_us: 1_000,
+        },
+        ..TimeAccount::starting_at(9)
+    }
 }

@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::{EpochEnd, EpochSkips, Handover, HandoverError, History, Metadata, StateInfo};
 
-/// The largest message currently takes under 2 KiB. The rest is room for fields of later releases.
+/// The largest message currently takes under 2 KiB.
 pub(crate) const MAX_METADATA_BYTES: usize = 64 << 10;
 
 /// The operation numbers in the tags of the three all-reduces. The copies of the state that follow
@@ -25,7 +25,7 @@ const MESSAGE_OP: u32 = u32::MAX - 2;
 const CHECK_OP: u32 = u32::MAX - 3;
 
 /// Returns the source's metadata on every member, or fails on every member if one disagrees.
-pub(super) fn exchange(
+pub(crate) fn exchange(
     group: &dyn Collective,
     handover: &Handover,
     local: &Metadata,

@@ -4,7 +4,6 @@
 //! All members first agree on the metadata; then the memory is copied along the ring. Receivers
 //! keep their state unless the transfer completes and matches the announced digest.
 
-pub(crate) mod legacy;
 pub(crate) mod message;
 
 use std::sync::Arc;
@@ -20,7 +19,6 @@ use convoy_wire::MalformedMessage;
 
 use super::epoch_end::{EpochEnd, EpochSkips};
 use super::exchange::all_reduce;
-use legacy::LegacyLayout;
 
 /// The phase in a handover's operation tags. [`convoy_collective::verify`] uses 255, and training
 /// phases count from 0.
@@ -36,25 +34,11 @@ pub(crate) struct Handover {
     /// The members that lack the state, ascending; all others already match the source. If empty,
     /// the handover only verifies that all states match.
     pub(crate) receivers: Vec<Rank>,
-    /// Set if a member is too old for the metadata message.
-    pub(crate) legacy: Option<LegacyLayout>,
 }
 
 impl Handover {
     fn is_receiver(&self, rank: Rank) -> bool {
         self.receivers.binary_search(&rank).is_ok()
-    }
-
-    /// Sends the source's metadata to all members, and checks that the holders agree with it.
-    pub(crate) fn exchange_metadata(
-        &self,
-        group: &dyn Collective,
-        local: &Metadata,
-    ) -> Result<Metadata, HandoverError> {
-        match self.legacy {
-            Some(layout) => layout.exchange(group, self, local),
-            None => message::exchange(group, self, local),
-        }
     }
 
     fn all_reduce_max(
@@ -170,7 +154,7 @@ pub(crate) fn hand_over(
         counts,
         info: agreed,
         ..
-    } = handover.exchange_metadata(group, &local)?;
+    } = message::exchange(group, handover, &local)?;
     let mut copy = |buffers: &[_]| copy_buffers(group, handover, buffers);
     if !is_receiver {
         if !handover.receivers.is_empty() {

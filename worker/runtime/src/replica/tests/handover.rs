@@ -31,7 +31,6 @@ use convoy_torch::DeviceType;
 use convoy_training::{LossFunction, Trainer, TrainerSpec, TrainingError, layout};
 
 use crate::replica::epoch_end::{EpochEnd, EpochSkips};
-use crate::replica::handover::legacy::LegacyLayout;
 use crate::replica::handover::{Handover, HandoverError, History, StateInfo, hand_over};
 
 const SEED: u64 = 31;
@@ -356,18 +355,7 @@ fn handover(source: u32, receivers: &[u32]) -> Handover {
         generation: Generation(1),
         source: Rank(source),
         receivers: receivers.iter().copied().map(Rank).collect(),
-        legacy: None,
     }
-}
-
-/// The same handover in a group of current workers, and in one with an older member.
-fn in_both_formats(handover: Handover) -> [Handover; 2] {
-    let legacy = Some(LegacyLayout {
-        // One more metric than the evaluation has, as after an upgrade.
-        metric_count: METRIC_COUNT + 1,
-        has_skipped_samples: true,
-    });
-    [handover.clone(), Handover { legacy, ..handover }]
 }
 
 fn position(step: u64) -> TrainingPosition {
@@ -533,9 +521,8 @@ fn joiner_receives_the_custom_metrics() {
         fixture.member(SEED + 1),
     ];
     for source in [0, 1] {
-        let plans = in_both_formats(handover(source, &[1 - source]));
-        let results = plans.map(|plan| hand_over_all(&mut members, &[Fault::None; 2], &plan));
-        for received in results.into_iter().flatten() {
+        let plan = handover(source, &[1 - source]);
+        for received in hand_over_all(&mut members, &[Fault::None; 2], &plan) {
             let received = received.unwrap().history;
             assert_eq!(received, history(Rank(source)));
             let epoch_end = received.epoch_end.unwrap();
@@ -548,23 +535,22 @@ fn joiner_receives_the_custom_metrics() {
 #[test]
 fn joiner_of_an_early_stopping_job_receives_the_best_evaluation() {
     let fixture = Fixture::new();
-    for plan in in_both_formats(handover(0, &[1])) {
-        let mut members = [
-            fixture.trained_member(FAILING_STEP),
-            fixture.member(SEED + 1),
-        ];
-        for member in &mut members {
-            member.engine.trainer.track_best_evaluation();
-        }
-        members[0].engine.trainer.record_evaluation(7);
-        members[0].engine.trainer.record_evaluation(5);
-        for outcome in hand_over_all(&mut members, &[Fault::None; 2], &plan) {
-            outcome.unwrap();
-        }
-        let best = members.map(|member| member.engine.trainer.best_evaluation());
-        assert_eq!((best[0].score, best[0].evaluations_since), (7, 1));
-        assert_eq!(best[1], best[0]);
+    let plan = handover(0, &[1]);
+    let mut members = [
+        fixture.trained_member(FAILING_STEP),
+        fixture.member(SEED + 1),
+    ];
+    for member in &mut members {
+        member.engine.trainer.track_best_evaluation();
     }
+    members[0].engine.trainer.record_evaluation(7);
+    members[0].engine.trainer.record_evaluation(5);
+    for outcome in hand_over_all(&mut members, &[Fault::None; 2], &plan) {
+        outcome.unwrap();
+    }
+    let best = members.map(|member| member.engine.trainer.best_evaluation());
+    assert_eq!((best[0].score, best[0].evaluations_since), (7, 1));
+    assert_eq!(best[1], best[0]);
 }
 
 #[test]
@@ -576,9 +562,8 @@ fn handover_fails_if_the_holders_disagree() {
         fixture.member(SEED),
     ];
     let before: Vec<_> = members.iter().map(Member::state).collect();
-    let plans = in_both_formats(handover(0, &[2]));
-    let results = plans.map(|plan| hand_over_all(&mut members, &[Fault::None; 3], &plan));
-    for result in results.into_iter().flatten() {
+    let plan = handover(0, &[2]);
+    for result in hand_over_all(&mut members, &[Fault::None; 3], &plan) {
         let error = result.unwrap_err();
         assert!(
             matches!(error, HandoverError::Disagreement { .. }),

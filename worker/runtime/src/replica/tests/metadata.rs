@@ -1,4 +1,6 @@
-//! Tests both formats of a handover's metadata.
+//! Tests the exchange of a handover's metadata.
+
+use std::time::Duration;
 
 use convoy_collective::{Collective, InProcess};
 use convoy_common::digest::StateDigest;
@@ -14,16 +16,18 @@ use convoy_step::state::{Accounting, StateCounts};
 use prost::Message;
 
 use crate::replica::epoch_end::{EpochEnd, EpochSkips};
-use crate::replica::handover::legacy::LegacyLayout;
-use crate::replica::handover::message::{MAX_METADATA_BYTES, broadcast, decode, encode};
+use crate::replica::handover::message::{self, MAX_METADATA_BYTES, broadcast, decode, encode};
 use crate::replica::handover::{Handover, HandoverError, History, Metadata, StateInfo};
 
-const LAYOUT: LegacyLayout = LegacyLayout {
-    metric_count: 2,
-    has_skipped_samples: true,
-};
+fn time_account() -> TimeAccount {
+    let mut account = TimeAccount::starting_at(14);
+    account.record_step(15, 16, Duration::from_micros(17));
+    account.spent.recovery_us = 18;
+    account.waits.data_us = 19;
+    account
+}
 
-/// Most values are the index of their word in [`LAYOUT`].
+/// Has a value in every field.
 fn sample() -> Metadata {
     let split = |first: u64, metrics: &[u64]| EvaluationCounts {
         samples: first,
@@ -75,9 +79,9 @@ fn sample() -> Metadata {
                 epoch: EpochIndex(10),
                 loss: f64::from_bits(11),
                 accuracy: f64::from_bits(12),
-                time: TimeAccount::from_array(std::array::from_fn(|index| 14 + index as u64)),
+                time: time_account(),
                 epoch_end: Some(epoch_end),
-                skipped_steps: (31..126).collect(),
+                skipped_steps: (31..131).collect(),
                 epoch_skips: EpochSkips {
                     samples: 135,
                     skipped: 136,
@@ -97,12 +101,11 @@ fn initial() -> Metadata {
 }
 
 /// Rank 1 is the source, rank 0 holds the state too, and rank 2 receives it.
-fn handover(legacy: Option<LegacyLayout>) -> Handover {
+fn handover() -> Handover {
     Handover {
         generation: Generation(1),
         source: Rank(1),
         receivers: vec![Rank(2)],
-        legacy,
     }
 }
 
@@ -118,76 +121,38 @@ fn on_three_ranks<T: Send>(action: impl Fn(&InProcess, usize) -> T + Sync) -> Ve
     })
 }
 
-fn exchange(
-    legacy: Option<LegacyLayout>,
-    members: [Metadata; 3],
-) -> Vec<Result<Metadata, HandoverError>> {
-    on_three_ranks(|group, rank| handover(legacy).exchange_metadata(group, &members[rank]))
+fn exchange(members: [Metadata; 3]) -> Vec<Result<Metadata, HandoverError>> {
+    on_three_ranks(|group, rank| message::exchange(group, &handover(), &members[rank]))
 }
 
 #[test]
-fn all_members_get_the_metadata_of_the_source_in_both_formats() {
-    for legacy in [None, Some(LAYOUT)] {
-        for (source, receiver) in [(sample(), initial()), (initial(), sample())] {
-            let mut holder = source.clone();
-            holder.info.history.loss = 0.5;
-            for received in exchange(legacy, [holder, source.clone(), receiver]) {
-                assert_eq!(received.unwrap(), source, "{legacy:?}");
-            }
+fn all_members_get_the_metadata_of_the_source() {
+    for (source, receiver) in [(sample(), initial()), (initial(), sample())] {
+        let mut holder = source.clone();
+        holder.info.history.loss = 0.5;
+        for received in exchange([holder, source.clone(), receiver]) {
+            assert_eq!(received.unwrap(), source);
         }
     }
 }
 
 #[test]
-fn disagreement_of_one_member_fails_all_in_both_formats() {
-    for legacy in [None, Some(LAYOUT)] {
-        let mut cases = [(); 3].map(|()| [sample(), sample(), initial()]);
-        cases[0][2].state_len = 1;
-        cases[1][0].info.position.phase = Phase::Train;
-        cases[2][0].info.state_digest.0[15] = 1;
-        let fields = [
-            "the size of the state",
-            "the training position",
-            "the state's checksum",
-        ];
-        for (members, field) in cases.into_iter().zip(fields) {
-            for result in exchange(legacy, members) {
-                let message = result.unwrap_err().to_string();
-                assert!(message.contains(field), "{message}");
-            }
+fn disagreement_of_one_member_fails_all() {
+    let mut cases = [(); 3].map(|()| [sample(), sample(), initial()]);
+    cases[0][2].state_len = 1;
+    cases[1][0].info.position.phase = Phase::Train;
+    cases[2][0].info.state_digest.0[15] = 1;
+    let fields = [
+        "the size of the state",
+        "the training position",
+        "the state's checksum",
+    ];
+    for (members, field) in cases.into_iter().zip(fields) {
+        for result in exchange(members) {
+            let message = result.unwrap_err().to_string();
+            assert!(message.contains(field), "{message}");
         }
     }
-}
-
-#[test]
-fn legacy_words_are_where_released_workers_read_them() {
-    let mut expected = Vec::from_iter(0..144);
-    expected[0] = u64::MAX;
-    // The length of the list, the metric that was not measured, and `is_lower_bound`.
-    (expected[13], expected[134], expected[143]) = (95, 0x7ff8_0000_dead_0000, 1);
-    assert_eq!(LAYOUT.encode(&sample()), expected);
-    let oldest = LegacyLayout {
-        metric_count: 0,
-        has_skipped_samples: false,
-    };
-    assert_eq!(oldest.encode(&sample()), expected[..131]);
-}
-
-#[test]
-fn only_the_legacy_format_shortens_a_full_list_of_skipped_steps() {
-    let mut metadata = sample();
-    metadata.info.history.skipped_steps = (1..=100).collect();
-    let check = |metadata: &Metadata, legacy_len: usize| {
-        assert_eq!(decode(&encode(metadata)).unwrap(), *metadata);
-        let mut expected = metadata.clone();
-        expected.info.history.skipped_steps.truncate(legacy_len);
-        assert_eq!(LAYOUT.decode(LAYOUT.encode(metadata).into_iter()), expected);
-    };
-    check(&metadata, 95);
-    metadata.counts.best = BestEvaluation::default();
-    check(&metadata, 97);
-    metadata.info.history.epoch_end = None;
-    check(&metadata, 100);
 }
 
 #[test]
@@ -195,7 +160,7 @@ fn message_over_the_size_limit_is_rejected_by_all_members() {
     for length in [MAX_METADATA_BYTES, MAX_METADATA_BYTES + 1] {
         let sent = [Vec::new(), vec![0xff; length], Vec::new()];
         for result in
-            on_three_ranks(|group, rank| broadcast(group, &handover(None), sent[rank].clone()))
+            on_three_ranks(|group, rank| broadcast(group, &handover(), sent[rank].clone()))
         {
             match length <= MAX_METADATA_BYTES {
                 true => assert_eq!(result.unwrap(), sent[1]),
@@ -222,13 +187,6 @@ fn invalid_field_is_named_in_the_error() {
 }
 
 #[test]
-fn field_of_a_newer_build_is_ignored() {
-    // Field 100 with the value 1.
-    let bytes = [encode(&sample()), vec![0xa0, 0x06, 1]].concat();
-    assert_eq!(decode(&bytes).unwrap(), sample());
-}
-
-#[test]
 fn damaged_metadata_never_causes_a_panic() {
     let bytes = encode(&sample());
     assert!(decode(&[]).is_err() && decode(&bytes[..bytes.len() - 1]).is_err());
@@ -239,8 +197,5 @@ fn damaged_metadata_never_causes_a_panic() {
             damaged[index] = value;
             let _ = decode(&damaged);
         }
-    }
-    for word in [0, 96, 101, u64::MAX] {
-        LAYOUT.decode(std::iter::repeat(word));
     }
 }
