@@ -9,6 +9,7 @@
 mod digest;
 mod layout;
 mod location;
+mod migrations;
 mod rules;
 mod secrets;
 mod staging;
@@ -29,11 +30,11 @@ use convoy_common::units::{short_list, size};
 use convoy_files::FileError;
 
 use crate::{
-    Claim, ContentId, Digest, EntryKind, FileList, InputError, ListOrigin, ObjectWriter, Progress,
-    Root, Store, digest_of, entry_name,
+    Claim, ContentId, EntryKind, FileList, InputError, ListOrigin, ObjectWriter, Progress, Root,
+    Store, digest_of, entry_name,
 };
 pub use layout::CodeLayout;
-use rules::{IgnoreRules, RuleSet, Verdict, read_text};
+use rules::{IgnoreRules, Verdict, read_text};
 use secrets::{SecretSearch, has_credential, has_url_password, is_package_file};
 pub use staging::{StagedCode, write_code_file};
 
@@ -73,30 +74,17 @@ impl CodeFiles {
     /// # Errors
     /// If the script is missing, or its folder can't be read or exceeds a limit.
     pub fn find(spec: &JobSpec, excluded: &[&Path]) -> Result<Self, InputError> {
-        Self::list(spec, excluded, RuleSet::Current)
+        let mut code = Self::list(spec, excluded, IgnoreRules::for_script)?;
+        let script = code.script.clone();
+        code.leave_out_secrets(&SecretSearch::new(spec), &script);
+        Ok(code)
     }
 
-    /// Copies the code `id` into `store` again, if an earlier release of Convoy pinned it and the
-    /// folder is unchanged. That release excluded fewer files, so [`Self::find`] would give a
-    /// different list. Stores nothing unless the list's id is exactly `id`.
-    ///
-    /// # Errors
-    /// As [`Self::find`] and [`Self::import`].
-    pub fn restore_former(
+    fn list(
         spec: &JobSpec,
         excluded: &[&Path],
-        id: Digest,
-        store: &Store,
-        progress: &Progress,
-    ) -> Result<Option<Claim>, InputError> {
-        let code = Self::list(spec, excluded, RuleSet::Former)?.read(progress)?;
-        if code.list.id() != id {
-            return Ok(None);
-        }
-        Ok(Some(code.write(store, progress)?.1))
-    }
-
-    fn list(spec: &JobSpec, excluded: &[&Path], rule_set: RuleSet) -> Result<Self, InputError> {
+        rules_for: fn(&Path, &[PathBuf]) -> IgnoreRules,
+    ) -> Result<Self, InputError> {
         let (folder, script) = location::locate_code(spec)?;
         let mut entries = BTreeMap::new();
         // The script's path relative to the folder; it stays empty for a command job.
@@ -133,13 +121,10 @@ impl CodeFiles {
         let outermost = code
             .folder
             .join(name.iter().next().unwrap_or("command".as_ref()));
-        let rules = IgnoreRules::for_script(&outermost, &others, rule_set);
+        let rules = rules_for(&outermost, &others);
         code.add_folder(Path::new(""), &rules)?;
         if code.totals().1 > MAX_CODE_BYTES {
             return Err(code.limit_error(|bytes| bytes, size, MAX_CODE_BYTES));
-        }
-        if rule_set == RuleSet::Current {
-            code.leave_out_secrets(&SecretSearch::new(spec), &name);
         }
         Ok(code)
     }

@@ -1,6 +1,6 @@
 //! The fuzz target for the files in which workers record their losses.
 
-use convoy_replay::losses::{MAGIC, SampleLoss, ShardLosses, StepLosses, StepValue, Version, read};
+use convoy_replay::losses::{MAGIC, SampleLoss, ShardLosses, StepLosses, StepValue, read};
 use prost::Message;
 
 pub(crate) fn fuzz_loss_file(bytes: &[u8]) {
@@ -19,7 +19,7 @@ pub(crate) fn fuzz_loss_file(bytes: &[u8]) {
 }
 
 pub(crate) fn loss_file_seeds() -> Vec<Vec<u8>> {
-    let file = |label: Option<u32>, version: Version| {
+    let file = |label: Option<u32>| {
         let value = StepValue {
             name: "kl".to_owned(),
             value: 0.25,
@@ -37,13 +37,13 @@ pub(crate) fn loss_file_seeds() -> Vec<Vec<u8>> {
             is_skipped: step == 2,
             accuracy: Some(0.5),
             learning_rate: 0.1,
-            values: Vec::from_iter((version == Version::WithValues).then(|| value.clone())),
+            values: Vec::from_iter(label.map(|_| value.clone())),
             shards: Vec::from_iter((1..step).map(|shard| ShardLosses::new(shard as u32, &samples))),
         };
         let records = (1..=3).flat_map(|step| record(step).encode_length_delimited_to_vec());
-        Vec::from_iter(version.magic().iter().copied().chain(records))
+        Vec::from_iter(MAGIC.iter().copied().chain(records))
     };
-    let ends_in_zeros = [file(None, Version::Plain), vec![0; 16]].concat();
-    let with_values = file(Some(300), Version::WithValues);
+    let ends_in_zeros = [file(None), vec![0; 16]].concat();
+    let with_values = file(Some(300));
     vec![with_values, ends_in_zeros, MAGIC.to_vec()]
 }

@@ -41,6 +41,7 @@ mod log_file;
 mod log_part;
 mod loss_files;
 mod memory;
+mod migrations;
 mod newest_checkpoint;
 mod node_health;
 mod oom_kills;

@@ -199,7 +199,7 @@ fn worker_context(
     // A hidden folder, since users' relative paths also start in the work folder.
     let input_dir =
         input_dir.unwrap_or_else(|| work_dir.join(convoy_cleanup::names::INPUTS_FOLDER));
-    crate::spec_file::protect_all(&work_dir);
+    crate::migrations::protect_specs(&work_dir);
     // Non-admins may never access these paths, wherever they are.
     let private = [
         Some(&input_dir),

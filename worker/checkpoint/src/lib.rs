@@ -22,6 +22,7 @@ mod export;
 mod folder;
 mod layout;
 mod manifest;
+mod migrations;
 mod owner;
 mod part;
 mod placement;

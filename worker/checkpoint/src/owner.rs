@@ -18,7 +18,7 @@ use convoy_common::ids::JobId;
 use convoy_common::owner::{Adoption, OwnerToken};
 use convoy_files::{CreateOutcome, FileError};
 
-use crate::layout::latest;
+use crate::migrations::may_adopt;
 use crate::probe::open_nofollow;
 
 /// Name of the file in a job's folder that holds its token.
@@ -146,26 +146,12 @@ impl FolderClaim<'_> {
         Ok(match contents {
             Ok((_, Some(owner))) if owner == self.owner_text().as_bytes() => FolderState::Owned,
             Ok((false, None)) => FolderState::Free,
-            Ok((true, None)) if self.may_adopt() => FolderState::Adoptable,
+            Ok((true, None)) if may_adopt(self) => FolderState::Adoptable,
             Ok((_, Some(_) | None)) => FolderState::Foreign,
             Err(error) if is_missing(&error) => FolderState::Free,
             Err(error) if is_denied(&error) => FolderState::Foreign,
             Err(error) => return Err(FileError::new("find the owner of", &folder, error)),
         })
-    }
-
-    /// Whether the job may take over a folder that has files but no owner file.
-    fn may_adopt(&self) -> bool {
-        match self.adoption {
-            Adoption::Never => false,
-            // Adopt even if the manifest is corrupt, so that the job keeps its older checkpoints.
-            Adoption::Unfinished => {
-                let found = latest(self.root, self.job);
-                let is_finished = matches!(found, Ok(Some((_, newest))) if newest.is_final);
-                !is_finished
-            }
-            Adoption::Always => true,
-        }
     }
 }
 

@@ -1,49 +1,27 @@
 //! The format of the *loss files*, to which each worker appends the losses of its samples after
 //! every step.
 //!
-//! A file starts with the magic bytes of its [`Version`], followed by length-delimited
-//! [`StepLosses`] messages. A step that was repeated after a failure is recorded several times. The
-//! record with the highest *generation* counts; that number increases whenever the job's set of
-//! workers changes.
+//! A file starts with [`MAGIC`], followed by length-delimited [`StepLosses`] messages. A step that
+//! was repeated after a failure is recorded several times. The record with the highest *generation*
+//! counts; that number increases whenever the job's set of workers changes.
 
 use convoy_common::ids::{Generation, WorkerRef};
 use half::f16;
 use prost::Message;
 
 /// The last byte is the version of the format.
-pub const MAGIC: &[u8; 8] = b"CVYLOSS1";
-const MAGIC_WITH_VALUES: &[u8; 8] = b"CVYLOSS2";
+pub const MAGIC: &[u8; 8] = b"CVYLOSS2";
+/// Stored files of this version differ only in having no [`StepLosses::values`].
+const FIRST_MAGIC: &[u8; 8] = b"CVYLOSS1";
 
 const FILE_PREFIX: &str = "losses-g";
 const FILE_SUFFIX: &str = ".bin";
 
-/// The format version. A worker writes the oldest one that can hold its records, so that older
-/// releases of the CLI can read them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Version {
-    Plain,
-    /// Records may have [`StepLosses::values`].
-    WithValues,
-}
-
-impl Version {
-    pub fn magic(self) -> &'static [u8; 8] {
-        match self {
-            Self::Plain => MAGIC,
-            Self::WithValues => MAGIC_WITH_VALUES,
-        }
-    }
-}
-
 /// The file, in the job's checkpoint folder, that a worker begins in `generation`.
-pub fn file_name(generation: Generation, worker: &WorkerRef, version: Version) -> String {
+pub fn file_name(generation: Generation, worker: &WorkerRef) -> String {
     let id = worker.worker;
     let incarnation = worker.incarnation;
-    let marker = match version {
-        Version::Plain => "",
-        Version::WithValues => ".v2",
-    };
-    format!("{FILE_PREFIX}{generation}-worker-{id}.i{incarnation}{marker}{FILE_SUFFIX}")
+    format!("{FILE_PREFIX}{generation}-worker-{id}.i{incarnation}{FILE_SUFFIX}")
 }
 
 /// Whether `name` is the name of a loss file. A name that contains a folder never is.
@@ -83,16 +61,6 @@ pub struct StepValue {
     /// The mean over the samples of all workers.
     #[prost(double, tag = "2")]
     pub value: f64,
-}
-
-impl StepLosses {
-    pub fn required_version(&self) -> Version {
-        if self.values.is_empty() {
-            Version::Plain
-        } else {
-            Version::WithValues
-        }
-    }
 }
 
 /// The per-sample results of one data shard (part of a batch). Labels and predictions are empty
@@ -171,11 +139,11 @@ pub struct NotALossFile;
 /// may be killed while it writes.
 ///
 /// # Errors
-/// If the file does not begin with the magic bytes of a [`Version`].
+/// If the file does not begin with the magic bytes.
 pub fn read(file: &[u8]) -> Result<impl Iterator<Item = StepLosses>, NotALossFile> {
     let (header, mut rest) = file.split_at(MAGIC.len().min(file.len()));
     // A file that is empty or ends within the magic bytes is accepted, and has no records.
-    if !MAGIC.starts_with(header) && header != MAGIC_WITH_VALUES {
+    if !MAGIC.starts_with(header) && header != FIRST_MAGIC {
         return Err(NotALossFile);
     }
     let records = std::iter::from_fn(move || StepLosses::decode_length_delimited(&mut rest).ok());

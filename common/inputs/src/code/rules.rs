@@ -23,7 +23,7 @@ const FOLDER_MARKERS: [&str; 4] = ["pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "
 const OUTPUT_PATTERNS: [&str; 3] = ["*.safetensors", "*.log", "*.out"];
 
 /// What `profile`, `fetch --files` and `data show` write into the project by default. It is left
-/// out in the same way, but not by [`RuleSet::Former`].
+/// out in the same way.
 const RESULT_PATTERNS: [&str; 5] = [
     "*.trace.json",
     "*-[0-9]*-files/",
@@ -31,17 +31,6 @@ const RESULT_PATTERNS: [&str; 5] = [
     "*-validation.png",
     "*-test.png",
 ];
-
-/// The credential patterns of [`RuleSet::Former`].
-const FORMER_CREDENTIAL_PATTERNS: [&str; 5] = ["*.key", "*.token", "*.pem", ".credentials", ".env"];
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RuleSet {
-    Current,
-    /// The rules of the first release that supported scripts. They are needed to reproduce the file
-    /// lists of jobs that it submitted.
-    Former,
-}
 
 /// How a file or folder is treated, judging by its path alone.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,7 +56,7 @@ pub(super) struct IgnoreRules {
 }
 
 /// A file with patterns, which are relative to `folder`.
-struct PatternFile {
+pub(super) struct PatternFile {
     folder: PathBuf,
     path: PathBuf,
 }
@@ -76,56 +65,42 @@ impl IgnoreRules {
     /// Returns the rules that the folder of `script` inherits from outside. Within a git
     /// repository, they include git's global and per-repository exclude files, and the ignore files
     /// of the parent folders.
-    pub(super) fn for_script(script: &Path, excluded: &[PathBuf], rule_set: RuleSet) -> Self {
-        let root = Path::new("/");
-        let mut rules = Self {
-            patterns: Vec::from_iter(parse(root, None, OUTPUT_PATTERNS)),
-            credentials: None,
-            excluded: Vec::from_iter(excluded.iter().flat_map(|path| path.canonicalize())),
-        };
-        // `folders` runs from the code's folder up to `/`. `depth` is the index of the repository's
-        // root in it, or `None` outside a repository.
-        let folders = Vec::from_iter(script.ancestors().skip(1));
-        let depth = folders.iter().position(|path| path.join(".git").exists());
-        let mut files = Vec::new();
-        match rule_set {
-            RuleSet::Current => {
-                rules.patterns.extend(parse(root, None, RESULT_PATTERNS));
-                rules.credentials = parse(root, None, CREDENTIAL_PATTERNS.split_whitespace());
-                files.extend(
-                    depth
-                        .into_iter()
-                        .flat_map(|depth| git_files(folders[depth])),
-                );
-            }
-            RuleSet::Former => rules
-                .patterns
-                .extend(parse(root, None, FORMER_CREDENTIAL_PATTERNS)),
-        }
-        // The folders above the code's folder, from the repository's root down, so that inner
-        // patterns override outer ones. `enter` adds the files of the code's folder itself.
-        let parents = Vec::from_iter(folders.iter().skip(1).take(depth.unwrap_or(0)).rev());
+    pub(super) fn for_script(script: &Path, excluded: &[PathBuf]) -> Self {
+        let mut rules = Self::new(&RESULT_PATTERNS, excluded);
+        let credentials = CREDENTIAL_PATTERNS.split_whitespace();
+        rules.credentials = parse(Path::new("/"), None, credentials);
+        let (repository, parents) = enclosing_folders(script);
+        let mut files = repository.map(git_files).unwrap_or_default();
         files.extend(parents.iter().flat_map(|parent| files_in(parent)));
-        // Try the inherited patterns on a copy; `rules` stays without them for the fallback below.
-        let mut inherited = rules.clone();
-        inherited
-            .patterns
-            .extend(files.iter().filter_map(PatternFile::read));
-        inherited
-            .excluded
-            .extend(parents.into_iter().map(PathBuf::from));
+        let inherited = rules.inherit(&files, &parents);
         if inherited.verdict(script, false) != Verdict::Ignored {
             return inherited;
         }
         // The inherited rules ignore the script itself, as `scratch/*` would. Such patterns would
         // exclude all of the code, so drop them. Keep the others, which may still match data and
         // secrets.
-        // `RuleSet::Former` drops all inherited patterns instead.
-        if rule_set == RuleSet::Current {
-            let remaining = files.iter().filter_map(|file| file.read_sparing(script));
-            rules.patterns.extend(remaining);
-            rules.excluded = inherited.excluded;
+        let remaining = files.iter().filter_map(|file| file.read_sparing(script));
+        rules.patterns.extend(remaining);
+        rules.excluded = inherited.excluded;
+        rules
+    }
+
+    /// Leaves out [`OUTPUT_PATTERNS`], `patterns` and the `excluded` paths.
+    pub(super) fn new(patterns: &[&str], excluded: &[PathBuf]) -> Self {
+        let patterns = OUTPUT_PATTERNS.iter().chain(patterns).copied();
+        Self {
+            patterns: Vec::from_iter(parse(Path::new("/"), None, patterns)),
+            credentials: None,
+            excluded: Vec::from_iter(excluded.iter().flat_map(|path| path.canonicalize())),
         }
+    }
+
+    /// Adds the patterns of `files`, and counts `parents` as entered.
+    pub(super) fn inherit(&self, files: &[PatternFile], parents: &[&Path]) -> Self {
+        let mut rules = self.clone();
+        let patterns = files.iter().filter_map(PatternFile::read);
+        rules.patterns.extend(patterns);
+        rules.excluded.extend(parents.iter().map(PathBuf::from));
         rules
     }
 
@@ -214,8 +189,19 @@ fn may_include_secrets(line: &str) -> bool {
     !pattern.contains(['*', '?', '[']) || credentials.any(|known| known == pattern)
 }
 
+/// The root of the git repository that has `script`, and the repository's folders above the
+/// script's own. They run from the root down, so that inner patterns override outer ones.
+pub(super) fn enclosing_folders(script: &Path) -> (Option<&Path>, Vec<&Path>) {
+    let folders = Vec::from_iter(script.ancestors().skip(1));
+    let Some(depth) = folders.iter().position(|path| path.join(".git").exists()) else {
+        return (None, Vec::new());
+    };
+    let parents = folders[1..=depth].iter().rev().copied();
+    (Some(folders[depth]), parents.collect())
+}
+
 /// The ignore files that `folder` may have. The later file overrides the earlier.
-fn files_in(folder: &Path) -> [PatternFile; 2] {
+pub(super) fn files_in(folder: &Path) -> [PatternFile; 2] {
     [".gitignore", OWN_FILE].map(|name| PatternFile {
         folder: folder.to_owned(),
         path: folder.join(name),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use convoy_common::ids::{Generation, WorkerRef};
 use convoy_engine::EngineError;
-use convoy_replay::losses::{ShardLosses, ShardOutputs, StepLosses, StepValue, Version, file_name};
+use convoy_replay::losses::{MAGIC, ShardLosses, ShardOutputs, StepLosses, StepValue, file_name};
 use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::StepReport;
@@ -84,7 +84,6 @@ impl LossFile {
             folder: loaded.spec.checkpoints.folder.join(loaded.me.job.as_str()),
             me: loaded.me.clone(),
             file: None,
-            version: Version::Plain,
             failed_in: None,
         };
         let thread = std::thread::Builder::new().name("losses".to_owned());
@@ -124,7 +123,6 @@ struct Writer {
     folder: PathBuf,
     me: WorkerRef,
     file: Option<File>,
-    version: Version,
     /// The generation (set of workers) in which a write failed. The failure may have left half a
     /// record, at which readers stop, so writing resumes in a new file in the next generation.
     failed_in: Option<Generation>,
@@ -151,15 +149,7 @@ impl Writer {
             shards: record.shards.iter().map(encode).collect(),
             values: Vec::from_iter(values.map(|(name, value)| StepValue { name, value })),
         };
-        // A record that needs a newer format starts a new file.
-        if message.required_version() > self.version {
-            self.version = message.required_version();
-            self.file = None;
-        }
-        let open = || {
-            let name = file_name(generation, &self.me, self.version);
-            create(&self.folder, &name, self.version)
-        };
+        let open = || create(&self.folder, &file_name(generation, &self.me));
         // Use the open file, or create one. After an error the file is dropped and not put back.
         let written = self.file.take().map_or_else(open, Ok).and_then(|mut file| {
             file.write_all(&message.encode_length_delimited_to_vec())?;
@@ -175,9 +165,9 @@ impl Writer {
     }
 }
 
-fn create(folder: &Path, name: &str, version: Version) -> io::Result<File> {
+fn create(folder: &Path, name: &str) -> io::Result<File> {
     std::fs::create_dir_all(folder)?;
     let mut file = File::create_new(folder.join(name))?;
-    file.write_all(version.magic())?;
+    file.write_all(MAGIC)?;
     Ok(file)
 }

@@ -1,8 +1,7 @@
 //! Handles class indexes that were written as floats, such as the `1.000e+00` of `numpy.savetxt`.
 //!
-//! If a dataset has no class list, earlier releases treated such labels as class names, and
-//! existing jobs must keep those classes. So in that case, floats are read as indexes only if the
-//! spec sets `data.labels.numeric_labels`.
+//! Without a class list they could as well be class names, so they are then read as indexes only if
+//! the spec sets `data.labels.numeric_labels`.
 
 use super::{SampleList, missing};
 use crate::images::error::quote_truncated;
