@@ -1,13 +1,10 @@
 //! Names and texts for checkpoints in object storage (S3 or GCS buckets), shared by job specs,
 //! coordinators and the CLI.
-//!
-//! **Invariant:** these texts never change, because CLIs of other Convoy versions look for them.
+
+mod uploads;
 
 use crate::limits::MAX_MESSAGE_BYTES;
-
-/// The job annotation in which the leading coordinator records that the newest checkpoint is
-/// uploaded. Its value is the URL of the job's folder, followed by [`uploaded_note`].
-pub const UPLOADED_ANNOTATION: &str = "uploaded";
+pub use uploads::{UPLOADED_ANNOTATION, UploadNote, UploadProblem, UploadedCheckpoint};
 
 /// The job annotation with a digest of the data files, if the submitter had them.
 pub const DATA_ANNOTATION: &str = "data-digest";
@@ -15,15 +12,6 @@ pub const DATA_ANNOTATION: &str = "data-digest";
 /// The size limit of a job's *record*: the history in the bucket from which a new job can continue
 /// it. The record must fit into one message together with the spec and a checkpoint manifest.
 pub const MAX_RECORD_BYTES: usize = MAX_MESSAGE_BYTES / 2;
-
-/// The end of the upload annotation, which describes the job's newest uploaded checkpoint.
-#[must_use]
-pub fn uploaded_note(generation: u64, step: u64, is_finished: bool) -> String {
-    match is_finished {
-        true => format!(" has the final model, of step {step}"),
-        false => format!(" has step {step} of generation {generation}"),
-    }
-}
 
 #[must_use]
 pub fn is_bucket(address: &str) -> bool {

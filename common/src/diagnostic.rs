@@ -3,8 +3,7 @@
 //! A diagnostic has two text forms, both in `diagnostic/text.rs`. [`Diagnostic::render`] is for
 //! terminals. `Display` is for logs, and for the fields that have always held text.
 //!
-//! **Invariant:** programs decide by [`Diagnostic::code`] and [`Place`], never by the text. The
-//! exceptions for what released versions wrote are all in [`crate::released_text`].
+//! **Invariant:** programs decide by [`Diagnostic::code`] and [`Place`], never by the text.
 
 mod code;
 mod limits;
@@ -20,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use code::Code;
 pub use limits::MAX_DIAGNOSTIC_BYTES;
 pub use place::{Excerpt, FailedStep, Place};
+pub use text::ERROR_PREFIX;
 
 const BUG_HINT: &str = "this is a bug in Convoy; please report it with this message, your command \
                         and the output of `convoy --version`";

@@ -22,6 +22,8 @@ pub enum ExitCause {
     OutOfMemory(MemoryLimit),
     /// The worker had too many processes, or was filling a disk. This fails its job.
     OverLimit,
+    /// The process failed to start, since a disk of its node is full, over its quota or read-only.
+    DiskUnusable,
 }
 
 /// The limit that a worker ran into.
@@ -83,6 +85,12 @@ impl MemoryLimit {
 }
 
 impl ExitCause {
+    /// Whether the worker never had a process.
+    #[must_use]
+    pub fn is_not_started(self) -> bool {
+        matches!(self, Self::NotStarted | Self::DiskUnusable)
+    }
+
     /// Whether the process failed on its own, in which case its replacement may fail on the same
     /// data.
     #[must_use]
@@ -91,6 +99,7 @@ impl ExitCause {
             Self::Failed | Self::Crashed => true,
             Self::Completed
             | Self::NotStarted
+            | Self::DiskUnusable
             | Self::Killed
             | Self::OutOfMemory(_)
             | Self::OverLimit => false,
@@ -104,6 +113,7 @@ impl ExitCause {
             Self::OutOfMemory(limit) => Some(limit),
             Self::Completed
             | Self::NotStarted
+            | Self::DiskUnusable
             | Self::Failed
             | Self::Crashed
             | Self::Killed

@@ -21,6 +21,7 @@ use crate::sample_plan::{Batching, SamplePlan};
 use crate::skipped::SkippedSamples;
 use crate::spec::{ForkSpec, is_default};
 
+pub use recovery::RECOVERY_REASON;
 pub use sources::SourceDraws;
 
 /// One committed generation.

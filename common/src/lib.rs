@@ -40,7 +40,6 @@ pub mod placeholder;
 pub mod profile;
 pub mod redaction;
 pub mod relay;
-pub mod released_text;
 pub mod sample_plan;
 pub mod schedule;
 pub mod scheduling;

@@ -24,14 +24,13 @@ const LENGTH_EXCEPTIONS: [(&str, usize); 0] = [];
 const MAX_COMMENT_COLUMNS: usize = 100;
 
 /// Where a string may begin like a rendered diagnostic.
-const PREFIX_EXCEPTIONS: [&str; 7] = [
+const PREFIX_EXCEPTIONS: [&str; 6] = [
     // The renderer itself.
     "common/src/diagnostic/text.rs",
     // It prints a job's hints alone, below a table.
     "cli/src/commands/describe/reason.rs",
-    // These two read the output of uv and of released workers.
+    // It reads the output of uv.
     "common/packages/src/resolution.rs",
-    "common/src/released_text.rs",
     // It joins warnings into the one line of a table's cell.
     "common/status/src/",
     // These two don't depend on `convoy-common`.

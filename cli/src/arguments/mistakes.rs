@@ -2,9 +2,8 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory};
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::{Code, Diagnostic, ERROR_PREFIX};
 use convoy_common::document::find_key;
-use convoy_common::released_text::ERROR_PREFIX;
 use convoy_common::spec::JobSpec;
 
 use super::Arguments;

@@ -445,6 +445,7 @@ mod tests {
             barred_nodes: vec![v1::BarredNode {
                 node_id: "n3".to_owned(),
                 reason: "other bits".to_owned(),
+                has_changed_code: false,
             }],
             warnings: vec!["the disk is full".to_owned()],
             ..Default::default()

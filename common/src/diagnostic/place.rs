@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ShardIndex, StepIndex};
-use crate::released_text::{SHARD_MARKER, STEP_MARKER};
 
 /// Every part is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,9 +57,9 @@ pub struct FailedStep {
 
 impl FailedStep {
     pub(super) fn describe(self, samples: Option<&str>) -> String {
-        let mut line = format!("{STEP_MARKER}{}", self.step);
+        let mut line = format!("In step {}", self.step);
         if let Some(shard) = self.shard {
-            line += &format!("{SHARD_MARKER}{shard}");
+            line += &format!(", data shard {shard}");
         }
         if let Some(samples) = samples {
             line += &format!(", with {samples}");

@@ -4,6 +4,9 @@ use std::fmt;
 
 use super::{Code, Diagnostic, Excerpt, Place, Severity};
 
+/// How [`Diagnostic::render`] begins an error, by which it is found in the output of a process.
+pub const ERROR_PREFIX: &str = "error: ";
+
 impl Diagnostic {
     /// The form for terminals, without a final newline.
     ///

@@ -8,7 +8,11 @@ use std::ops::Range;
 
 use super::Ledger;
 use crate::limits::MAX_EVALUATIONS;
-use crate::released_text;
+
+/// How the reason of a rollback begins if it adopted a checkpoint after the cluster was recovered.
+///
+/// **Boundary:** stored in journals and in buckets, so it must not change.
+pub const RECOVERY_REASON: &str = "the cluster was recovered";
 
 impl Ledger {
     /// The epochs whose records may be missing because of a recovery.
@@ -24,7 +28,7 @@ impl Ledger {
             retained_steps = retained_steps.min(generation.start);
             furthest_step = furthest_step.max(generation.reached.unwrap_or_default());
             let reason = generation.restored.as_deref().unwrap_or_default();
-            if !released_text::is_recovery(reason) {
+            if !reason.starts_with(RECOVERY_REASON) {
                 continue;
             }
             // The gap runs from the last recorded epoch to the adopted checkpoint. It excludes an

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::order::{SampleOrder, dataset_hash_sum, sample_hash};
-use crate::released_text::RECOVERY_MARKER;
 
 const SAMPLES: u64 = 100;
 
@@ -261,7 +260,7 @@ fn recovered_ledger(epochs: u32, recorded: impl IntoIterator<Item = u32>) -> Led
         epochs,
         generations: vec![
             generation(1, 0, 0),
-            rollback_generation(1_003, 50, RECOVERY_MARKER),
+            rollback_generation(1_003, 50, RECOVERY_REASON),
         ],
         ends: recorded.into_iter().map(record).collect(),
         reached: StepIndex(u64::from(epochs) * 10),
@@ -319,7 +318,7 @@ fn each_recovery_loses_its_own_records() {
     let mut ledger = recovered_ledger(9, [0, 1, 4, 5, 8]);
     ledger
         .generations
-        .push(rollback_generation(2_005, 85, RECOVERY_MARKER));
+        .push(rollback_generation(2_005, 85, RECOVERY_REASON));
     assert_eq!(losses_and_violations(&ledger), (4, false));
 }
 

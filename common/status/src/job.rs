@@ -78,8 +78,7 @@ pub struct Job {
     /// Productive and lost time; null for a command, and until the job has had slots.
     #[serde(default)]
     pub time: Option<JobTime>,
-    /// An older breakdown, which leaves out the start-up and counts waits inside steps as useful;
-    /// null until training starts.
+    /// The time since training began, in which waits inside steps count as useful; null until then.
     pub goodput: Option<Goodput>,
     /// The accuracy of the latest evaluation, from 0 to 1; null before the first.
     pub test_accuracy: Option<f64>,

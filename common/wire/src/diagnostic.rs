@@ -1,8 +1,7 @@
-//! Protobuf conversions for diagnostics, and for the fields that released versions send instead.
+//! Protobuf conversions for diagnostics.
 
 use convoy_common::diagnostic::{Code, Diagnostic, Excerpt, FailedStep, Place, Severity};
 use convoy_common::ids::{ShardIndex, StepIndex};
-use convoy_common::released_text;
 use convoy_proto::v1;
 
 #[must_use]
@@ -46,12 +45,11 @@ pub fn parse_diagnostic(wire: v1::Diagnostic) -> Diagnostic {
     diagnostic.truncated()
 }
 
-/// What a job does, or why it waits or has failed. A released coordinator sends only text.
+/// What a job does, or why it waits or has failed.
 #[must_use]
 pub fn job_diagnostic(view: &v1::JobView) -> Diagnostic {
     match &view.diagnostic {
         Some(wire) => parse_diagnostic((**wire).clone()),
-        None if view.state() == v1::JobState::Failed => released_text::failure(&view.reason),
         None => Diagnostic::note(&view.reason),
     }
 }
@@ -127,15 +125,5 @@ mod tests {
         };
         let sent = Diagnostic::bug("no epochs").cause("a cause").at(place);
         assert_eq!(parse_diagnostic(diagnostic(&sent)), sent);
-    }
-
-    #[test]
-    fn failure_from_a_released_coordinator_gets_a_code() {
-        let view = v1::JobView {
-            state: v1::JobState::Failed.into(),
-            reason: "worker 0: the script raised KeyError".to_owned(),
-            ..v1::JobView::default()
-        };
-        assert_eq!(job_diagnostic(&view).code, Code::SCRIPT_EXCEPTION);
     }
 }

@@ -8,6 +8,7 @@ pub fn exit_cause(cause: ExitCause) -> v1::ExitCause {
     match cause {
         ExitCause::Completed => v1::ExitCause::Completed,
         ExitCause::NotStarted => v1::ExitCause::NotStarted,
+        ExitCause::DiskUnusable => v1::ExitCause::DiskUnusable,
         ExitCause::Failed => v1::ExitCause::Failed,
         ExitCause::Crashed => v1::ExitCause::Crashed,
         ExitCause::Killed => v1::ExitCause::Killed,
@@ -26,6 +27,7 @@ pub fn parse_exit_cause(wire: i32) -> Option<ExitCause> {
         v1::ExitCause::Unspecified => return None,
         v1::ExitCause::Completed => ExitCause::Completed,
         v1::ExitCause::NotStarted => ExitCause::NotStarted,
+        v1::ExitCause::DiskUnusable => ExitCause::DiskUnusable,
         v1::ExitCause::Failed => ExitCause::Failed,
         v1::ExitCause::Crashed => ExitCause::Crashed,
         v1::ExitCause::Killed => ExitCause::Killed,

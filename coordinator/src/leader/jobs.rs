@@ -214,7 +214,7 @@ impl LiveJob {
         let Some(failure) = self.evidence.verdict(cx.job, grace_periods, cx.now) else {
             return false;
         };
-        match self.retry_elsewhere(cx, &failure.to_string()) {
+        match self.retry_elsewhere(cx, &failure) {
             Some(retry) => cx.propose_decision(retry),
             None => self.fail_after_saving(cx, failure),
         }
@@ -372,6 +372,7 @@ impl LiveJob {
             // This field and the next three come from other parts of the leader.
             warnings: &[],
             uploaded: None,
+            upload_problem: None,
             is_single_run: false,
             unix_ms: 0,
             plan,

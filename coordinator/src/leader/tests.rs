@@ -40,11 +40,12 @@ mod upgrades;
 mod uploads;
 mod watch;
 
+use convoy_common::diagnostic::Code;
 use convoy_common::ids::{Attempt, Generation, WorkerId};
-use convoy_common::released_text;
 use convoy_consensus::MembershipChange;
 use convoy_journal::SnapshotMeta;
 use convoy_state_machine::command::AgentRef;
+use convoy_state_machine::failure::from_text;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::records::Progress;
 use convoy_state_machine::{Cluster, Command, Envelope, Rejection};
@@ -304,7 +305,7 @@ fn replaced_worker_session_is_closed_and_its_reports_are_ignored() {
     fixture.report_in_session(
         1,
         old,
-        WorkerReport::Failed(released_text::failure(&reason)),
+        WorkerReport::Failed(from_text(Code::OTHER, &reason)),
     );
     fixture.detach_session(1, old, "its connection ended");
     fixture.advance_ms(10_000, &[0, 1]);
@@ -500,7 +501,7 @@ fn workers_of_an_ended_job_are_terminated_after_a_grace_period() {
     };
     fixture.report(0, broken_report(unrelated_attempt));
     assert_eq!(fixture.phase(), JobPhase::Forming, "it counts for nothing");
-    fixture.report(0, WorkerReport::Failed(released_text::failure("no memory")));
+    fixture.report(0, WorkerReport::Failed(from_text(Code::OTHER, "no memory")));
     fixture.assert_failed_with(&["no memory"]);
     fixture.take_agent_directives();
     fixture.advance_ms(9_000, &[0, 1]);

@@ -214,6 +214,7 @@ impl<L: Log> Leader<L> {
                     progress,
                     warnings,
                     uploaded: self.newest_uploaded(job),
+                    upload_problem: self.upload_problem(job).as_ref(),
                     ..live
                 })
             },

@@ -1,6 +1,7 @@
 //! Builds the diagnostics of failed jobs from what is known about their workers' processes.
 
 use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::exit::ExitCause;
 
 use crate::job::ExitReport;
 
@@ -45,6 +46,8 @@ pub(crate) fn with_log(mut failure: Diagnostic, path: &str) -> Diagnostic {
 pub(crate) fn code_of_exit(exit_report: &ExitReport) -> Code {
     if exit_report.cause().memory_limit().is_some() {
         Code::OUT_OF_MEMORY
+    } else if exit_report.cause() == ExitCause::DiskUnusable {
+        Code::MACHINE_RESOURCES
     } else if exit_report.rank_failure.is_some() {
         Code::COMMAND_FAILED
     } else {

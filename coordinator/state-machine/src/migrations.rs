@@ -11,3 +11,4 @@ pub(crate) mod event_text;
 mod features;
 pub(crate) mod holders;
 mod since;
+pub(crate) mod text;

@@ -4,7 +4,6 @@
 use std::fmt;
 
 use convoy_common::ids::{NodeId, StepIndex};
-use convoy_common::released_text;
 use convoy_common::script::ScriptFingerprint;
 use serde::{Deserialize, Serialize};
 
@@ -46,13 +45,13 @@ impl NumericsClass {
     #[must_use]
     pub fn is_on_gpu(&self) -> bool {
         self.on_gpu
-            .unwrap_or_else(|| released_text::is_gpu_class(&self.declared))
+            .unwrap_or_else(|| crate::migrations::text::is_gpu_class(&self.declared))
     }
 
     /// Whether the worker runs a Python script.
     #[must_use]
     pub fn is_script(&self) -> bool {
-        self.script.is_some() || released_text::is_script_class(&self.declared)
+        self.script.is_some() || crate::migrations::text::is_script_class(&self.declared)
     }
 
     /// Describes this class and `other`, joined by `conjunction`. Of a script's many packages, only
@@ -124,7 +123,7 @@ impl NodeExclusion {
     /// Whether the node is healthy, but of another hardware kind than the job.
     #[must_use]
     pub fn is_kind_mismatch(&self) -> bool {
-        self.numerics.is_some() || released_text::is_kind_mismatch(&self.reason)
+        self.numerics.is_some() || crate::migrations::text::is_kind_mismatch(&self.reason)
     }
 }
 

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use convoy_common::released_text::ERROR_PREFIX;
+use convoy_common::diagnostic::ERROR_PREFIX;
 use convoy_process::python::PythonNotFound;
 use convoy_process::{Environment, ExitDescription, STARTUP_TIMEOUT, SpawnError, Spawner};
 use convoy_setup::libtorch::{self, SETUP_HINT, VERSION as LIBTORCH_VERSION};

@@ -35,7 +35,6 @@ pub(crate) fn checkpoint(wire: v1::Manifest, checkpoints: &Path) -> anyhow::Resu
 pub(crate) fn failed(failure: &Diagnostic, is_script_fault: bool) -> WireReport {
     let failure = &failure.clone().with_short_summary();
     WireReport::Failed(v1::WorkerFailed {
-        reason: failure.to_string(),
         is_script_fault,
         diagnostic: Some(Box::new(common_wire::diagnostic::diagnostic(failure))),
     })

@@ -11,10 +11,9 @@ use convoy_cli::formatting::one_line;
 use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_cli::{Interrupt, Interrupts, block_on, summary};
 use convoy_client::JobsClient;
-use convoy_common::bucket::{UPLOADED_ANNOTATION, is_bucket, uploaded_note};
+use convoy_common::bucket::{UploadNote, UploadedCheckpoint, is_bucket};
 use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::JobId;
-use convoy_common::released_text::{is_upload_delay, is_upload_failure};
 
 use super::bucket_access::starts_from_bucket;
 use super::data_digest::hash_local_data;
@@ -157,24 +156,23 @@ async fn poll(
             .checkpoints
             .last()
             .context("the checkpoint was lost before it could be uploaded")?;
-        // Once a checkpoint is in the bucket, an annotation of the job ends with this text.
-        let note = uploaded_note(newest.generation, newest.step, is_finished);
-        let noted = view.annotations.get(UPLOADED_ANNOTATION);
-        if let Some(noted) = noted.filter(|noted| noted.ends_with(&note)) {
-            screen.print_line(&one_line(noted));
+        let newest = UploadedCheckpoint::new(newest.generation, newest.step, is_finished);
+        let note = UploadNote::from_annotations(&view.annotations);
+        if let Some(note) = note.filter(|note| note.newest == newest) {
+            screen.print_line(&one_line(&note.to_string()));
             return Ok(());
         }
-        let warning = |is_wanted: fn(&str) -> bool| {
-            let found = view.warnings.iter().find(|text| is_wanted(text));
-            found.map(|text| one_line(text))
+        let (failure, delay) = match &view.upload_problem {
+            Some(problem) if problem.has_failed => (Some(one_line(&problem.warning)), None),
+            Some(problem) => (None, Some(one_line(&problem.warning))),
+            None => (None, None),
         };
         // A delay starts no timeout, because giving up would discard the parts that are uploaded.
-        let delay = warning(is_upload_delay);
         if let Some(delay) = delay.as_ref().filter(|_| !was_delayed) {
             screen.print_line(&Diagnostic::warning(Code::REMOTE_STORE, delay).render());
         }
         was_delayed = delay.is_some();
-        match (warning(is_upload_failure), failing_since) {
+        match (failure, failing_since) {
             (None, _) => failing_since = None,
             (Some(warning), None) => {
                 screen.print_line(&Diagnostic::warning(Code::REMOTE_STORE, warning).render());

@@ -8,7 +8,6 @@ use convoy_cli::Interrupt;
 use convoy_client::JobsClient;
 use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::JobId;
-use convoy_common::released_text;
 use convoy_common::worker_stage::WorkerStage;
 use convoy_process::ExitDescription;
 use convoy_proto::v1;
@@ -117,9 +116,9 @@ impl WorkerHost<'_> {
     pub(super) fn stuck_reason(&self, view: &v1::JobView, waited: Duration) -> Option<Diagnostic> {
         let (problem, hint) = match self {
             Self::Node(node) if node.is_local() => {
-                let excluded = &view.barred_nodes.first()?.reason;
-                if released_text::is_changed_code(excluded) {
-                    return Some(Diagnostic::error(Code::CHANGED_CODE, excluded));
+                let excluded = view.barred_nodes.first()?;
+                if excluded.has_changed_code {
+                    return Some(Diagnostic::error(Code::CHANGED_CODE, &excluded.reason));
                 }
                 let hint = "use --resume on a machine with the same kind of hardware as before";
                 ("can't continue on this machine".to_owned(), hint)

@@ -3,7 +3,6 @@
 
 use convoy_common::limits::MAX_SLOTS;
 use convoy_common::owner::OwnerToken;
-use convoy_common::released_text;
 use convoy_proto::v1;
 use convoy_state_machine::job::ExitReport;
 use convoy_wire::command::{parse_port, parse_rank_failure};
@@ -57,39 +56,10 @@ fn parse_exit(wire: v1::WorkerExited) -> Result<WorkerExit, Status> {
     })
 }
 
-/// Released workers send only text.
 pub(super) fn worker_failed(wire: v1::WorkerFailed) -> WorkerReport {
-    let failure = match wire.diagnostic {
-        Some(diagnostic) => parse_diagnostic(*diagnostic),
-        None => released_text::failure(&wire.reason),
-    };
+    let failure = parse_diagnostic(*wire.diagnostic.unwrap_or_default());
     match wire.is_script_fault {
         true => WorkerReport::ScriptFailed(failure),
         false => WorkerReport::Failed(failure),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use convoy_common::diagnostic::{Code, Diagnostic};
-    use convoy_wire::diagnostic::diagnostic;
-
-    use super::*;
-
-    #[test]
-    fn failure_gets_its_code_from_the_text_only_if_the_worker_sends_none() {
-        let code = |sent: Option<Diagnostic>| {
-            let WorkerReport::ScriptFailed(failure) = worker_failed(v1::WorkerFailed {
-                reason: "the script raised ModuleNotFoundError\nTraceback".to_owned(),
-                is_script_fault: true,
-                diagnostic: sent.map(|sent| Box::new(diagnostic(&sent))),
-            }) else {
-                panic!("the script is not blamed");
-            };
-            failure.code
-        };
-        assert_eq!(code(None), Code::SCRIPT_EXCEPTION);
-        let sent = Diagnostic::error(Code::MISSING_MODULE, "no timm");
-        assert_eq!(code(Some(sent)), Code::MISSING_MODULE);
     }
 }

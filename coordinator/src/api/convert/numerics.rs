@@ -10,17 +10,20 @@ use convoy_common::script::{
 };
 use convoy_proto::v1;
 use convoy_state_machine::numerics::{NodeExclusion, NumericsClass};
+use convoy_state_machine::view::JobView;
 use convoy_wire::not_finite::not_finite_step;
 use tonic::Status;
 
 use super::incoming::{dataset, state_digest};
 use crate::leader::{ShardDigestReport, StateDigestReport, WorkerReport};
 
-pub(super) fn excluded_node(exclusion: &NodeExclusion) -> v1::BarredNode {
-    v1::BarredNode {
+pub(super) fn excluded_nodes(view: &JobView) -> Vec<v1::BarredNode> {
+    let convert = |exclusion: &NodeExclusion| v1::BarredNode {
         node_id: exclusion.node.to_string(),
         reason: exclusion.reason.clone(),
-    }
+        has_changed_code: view.changed_code_nodes.contains(&exclusion.node),
+    };
+    view.excluded_nodes.iter().map(convert).collect()
 }
 
 pub(super) fn not_finite_steps(job: &JobId, steps: &[NotFiniteStep]) -> Vec<v1::NotFiniteStep> {

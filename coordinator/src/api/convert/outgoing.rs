@@ -5,6 +5,7 @@ mod errors;
 
 use std::cell::LazyCell;
 
+use convoy_common::bucket::UploadProblem;
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::NodeId;
 use convoy_common::spec::JobSpec;
@@ -186,7 +187,6 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
     // marked as the best.
     let is_ranked = view.evaluations.iter().any(|entry| entry.samples > 0);
     let best = best_checkpoint(&view.checkpoints, &view.evaluations).filter(|_| is_ranked);
-    let excluded_nodes = view.excluded_nodes.iter();
     v1::JobView {
         job_id: view.id.to_string(),
         name: view.name.clone(),
@@ -211,7 +211,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         annotations: view.annotations.clone(),
         time: view.time.as_ref().map(super::lost_time::job_time),
         goodput: view.goodput.as_ref().map(goodput),
-        barred_nodes: excluded_nodes.map(numerics::excluded_node).collect(),
+        barred_nodes: numerics::excluded_nodes(view),
         repeated_breaks: view.repeated_breaks.clone(),
         rollback_reason: view.rollback_reason.clone(),
         comparable_until_step: view.comparable_until.map(|step| step.0),
@@ -229,6 +229,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         file_holders: view.file_holders.iter().map(file_holder).collect(),
         copied_node_ids: view.copied_nodes.iter().map(NodeId::to_string).collect(),
         warnings: view.warnings.clone(),
+        upload_problem: view.upload_problem.as_ref().map(upload_problem),
         cannot_save: Some(view.cannot_save),
         recovery_point: view.recovery_point.map(recovery_point),
         lost_checkpoints: view
@@ -283,6 +284,13 @@ pub(super) fn times(times: JobTimes) -> v1::JobTimes {
         ended_unix_ms: times.ended,
         paused_unix_ms: times.paused,
         idle_ms: times.idle_ms,
+    }
+}
+
+fn upload_problem(problem: &UploadProblem) -> v1::UploadProblem {
+    v1::UploadProblem {
+        warning: problem.to_string(),
+        has_failed: matches!(problem, UploadProblem::Failed(_)),
     }
 }
 

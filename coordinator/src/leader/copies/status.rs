@@ -2,8 +2,8 @@
 //! draining node can be removed without losing data. A *shortfall* is a checkpoint that has fewer
 //! copies than it should.
 
+use convoy_common::bucket::UploadProblem;
 use convoy_common::ids::{NodeId, StepIndex};
-use convoy_common::released_text::{UPLOAD_DELAY_MARKER, UPLOAD_FAILURE_MARKER};
 use convoy_state_machine::backups::{COPIES, Shortfall, shortfalls};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::lost_copies::{CheckpointList, MAX_COUNTED_CHECKPOINTS};
@@ -17,13 +17,18 @@ impl<L: Log> Leader<L> {
         self.copies.uploads.newest_uploaded(job)
     }
 
+    pub(in crate::leader) fn upload_problem(&self, job: &Job) -> Option<UploadProblem> {
+        let uploads = &self.copies.uploads;
+        match uploads.problem(job) {
+            Some(reason) => Some(UploadProblem::Failed(reason.to_owned())),
+            None => Some(UploadProblem::Delayed(uploads.delay(job)?.to_owned())),
+        }
+    }
+
     /// Warns of failing or delayed uploads to the job's bucket, or else of failing downloads.
     pub(in crate::leader) fn bucket_warning(&self, job: &Job) -> Option<String> {
-        if let Some(problem) = self.copies.uploads.problem(job) {
-            return Some(format!("{UPLOAD_FAILURE_MARKER}: {problem}"));
-        }
-        if let Some(delay) = self.copies.uploads.delay(job) {
-            return Some(format!("{UPLOAD_DELAY_MARKER}: {delay}"));
+        if let Some(problem) = self.upload_problem(job) {
+            return Some(problem.to_string());
         }
         let mut inherited = job
             .checkpoints

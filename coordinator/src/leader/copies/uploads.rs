@@ -12,11 +12,10 @@ mod related_jobs;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use convoy_common::bucket::{UPLOADED_ANNOTATION, uploaded_note};
+use convoy_common::bucket::{UploadNote, UploadedCheckpoint};
 use convoy_common::ids::{Attempt, Generation, JobId, NodeId, StepIndex};
 use convoy_common::inputs::Pins;
 use convoy_common::owner::JobOwner;
-use convoy_common::released_text::{self, MISSING_UPLOADS_MARKER};
 use convoy_state_machine::job::{Job, JobPhase};
 use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::retention::{Retention, expired_checkpoints};
@@ -118,9 +117,13 @@ impl Summary {
         }
     }
 
-    fn note(&self) -> Option<String> {
+    fn newest(&self) -> Option<UploadedCheckpoint> {
         let (step, generation) = self.kept.last_key_value()?;
-        Some(uploaded_note(*generation, *step, self.is_finished))
+        Some(UploadedCheckpoint::new(
+            *generation,
+            *step,
+            self.is_finished,
+        ))
     }
 }
 
@@ -128,14 +131,13 @@ fn contains(steps: &Steps, (generation, step): (Generation, StepIndex)) -> bool 
     steps.get(&step.0) == Some(&generation.0)
 }
 
-/// The committed note is the evidence: it names the newest checkpoint, and lists no missing steps.
-//
-/// Whether the job has ended and has nothing left to upload.
+/// Whether the job has ended, and its committed note shows that nothing is left to upload.
 fn is_settled(job: &Job) -> bool {
-    let noted = job.annotations.get(UPLOADED_ANNOTATION);
-    let noted = noted.filter(|noted| !released_text::lacks_uploads(noted));
-    let is_noted = |note: String| noted.is_some_and(|noted| noted.ends_with(&note));
-    job.phase.is_over() && Summary::new(job).note().is_none_or(is_noted)
+    let is_noted = |newest| {
+        let note = UploadNote::from_annotations(&job.annotations);
+        note.is_some_and(|note| note.is_complete(newest))
+    };
+    job.phase.is_over() && Summary::new(job).newest().is_none_or(is_noted)
 }
 
 /// The newest checkpoint of a job whose workers have left, or are leaving.
@@ -196,18 +198,14 @@ impl BucketState {
 
     /// The job's note, or `None` until its newest checkpoint is uploaded.
     fn describe(&self, summary: &Summary, address: &str) -> Option<String> {
-        let note = summary.note()?;
-        let steps = summary.kept.keys();
-        let absent = Vec::from_iter(steps.filter(|step| !self.uploaded.contains_key(step)));
-        // Match on the newest step that is not uploaded. If it is the newest step of all, there is
-        // no note yet. Otherwise the note lists the older steps that are missing.
-        match absent.last().copied() {
-            None => Some(format!("{address}{note}")),
-            last if last == summary.kept.keys().next_back() => None,
-            Some(_) => Some(format!(
-                "{address}{MISSING_UPLOADS_MARKER} {absent:?},{note}"
-            )),
-        }
+        let newest = summary.newest()?;
+        let steps = summary.kept.keys().copied();
+        let note = UploadNote {
+            address: address.to_owned(),
+            newest,
+            missing_steps: Vec::from_iter(steps.filter(|step| !self.uploaded.contains_key(step))),
+        };
+        (!note.missing_steps.contains(&newest.step)).then(|| note.to_string())
     }
 
     /// The checkpoints to upload, most urgent first. A saved step always comes first. While the

@@ -5,7 +5,6 @@
 //! Each worker reports a `NumericsClass`, which for a script includes the hashes of its files.
 
 use convoy_common::ids::WorkerRef;
-use convoy_common::released_text::CHANGED_CODE_MARKER;
 use convoy_common::script::CHANGED_CODE_ANNOTATION;
 use convoy_state_machine::Command;
 use convoy_state_machine::changed_code::{changed_files, edited_files};
@@ -42,7 +41,7 @@ pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
         let node = &job.workers.get(&worker.worker)?.node;
         Some(Command::ExcludeNode {
             reason: format!(
-                "job {} {CHANGED_CODE_MARKER} on node {node}, so a worker on that node can't join \
+                "job {} has changed code on node {node}, so a worker on that node can't join \
                  the other workers: {files}; undo the change, then pause and resume the job",
                 job.id
             ),

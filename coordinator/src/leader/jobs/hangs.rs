@@ -9,7 +9,6 @@
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::hangs::Timeouts;
 use convoy_common::ids::{Phase, Position, WorkerRef};
-use convoy_common::released_text::HANG_MARKER;
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
@@ -183,7 +182,7 @@ impl LiveJob {
 /// The reason shown for a job that failed by hanging too often, with advice and stack traces.
 fn failure(job: &Job, hang: &Hang, stack_report: &StackReport) -> Diagnostic {
     let reason = format!(
-        "{HANG_MARKER}{MAX_HANGS} times, last after step {}{}",
+        "workers hung {MAX_HANGS} times, last after step {}{}",
         hang.position.step,
         reader_samples(job, hang).unwrap_or_default()
     );

@@ -3,9 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use convoy_common::diagnostic::Code;
+use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
-use convoy_common::released_text;
 use convoy_state_machine::Command;
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::command::{Requeue, Resize};
@@ -80,7 +79,11 @@ impl LiveJob {
     /// nodes. Returns `None` if no particular worker is at fault, if one has failed too often, or
     /// if no other node has a free slot. In those cases the job itself is the likely cause, and it
     /// fails.
-    pub(super) fn retry_elsewhere(&mut self, cx: &JobContext<'_>, reason: &str) -> Option<Command> {
+    pub(super) fn retry_elsewhere(
+        &mut self,
+        cx: &JobContext<'_>,
+        failure: &Diagnostic,
+    ) -> Option<Command> {
         let job = cx.job;
         if job.phase != JobPhase::Forming {
             return None;
@@ -98,7 +101,7 @@ impl LiveJob {
         if let Some(failure) = stuck.keys().find_map(|id| interruption_failure(job, *id)) {
             return Some(cx.fail_command(failure));
         }
-        if let Some(command) = avoid_bad_nodes(cx, &stuck, reason) {
+        if let Some(command) = avoid_bad_nodes(cx, &stuck, failure) {
             return Some(command);
         }
         let is_out_of_starts = |id: &WorkerId| job.failed_starts_after(*id) >= MAX_FAILED_STARTS;
@@ -109,7 +112,7 @@ impl LiveJob {
         let is_tried = |node: &NodeId| self.recovery.was_tried(node) || stuck_nodes.contains(node);
         let is_stuck = |worker| stuck.contains_key(&worker);
         let placements = cx.plan?.replacements(cx.cluster, job, is_stuck, is_tried);
-        let reason = first_line(reason).to_owned();
+        let reason = first_line(&failure.to_string()).to_owned();
         if placements.is_empty() {
             return shrink_off_lost_nodes(cx, &stuck, reason);
         }
@@ -176,12 +179,12 @@ impl LiveJob {
     }
 }
 
-/// Requeues the job if its nodes are at fault: they were lost or no longer accept workers, or their
-/// disks can't store its files and other nodes remain to be tried.
+/// Requeues the job if its nodes are at fault: they were lost or no longer accept workers, or they
+/// lack a resource such as disk space and other nodes remain to be tried.
 fn avoid_bad_nodes(
     cx: &JobContext<'_>,
     stuck: &BTreeMap<WorkerId, &AssignedWorker>,
-    reason: &str,
+    failure: &Diagnostic,
 ) -> Option<Command> {
     if cx.is_single_run {
         return None;
@@ -193,14 +196,14 @@ fn avoid_bad_nodes(
     // `avoid` is empty if none of the failed nodes still accepts workers. The job is then requeued
     // without excluding any.
     let avoid = Vec::from_iter(nodes);
-    let can_avoid = released_text::is_disk_error(reason)
+    let can_avoid = failure.code == Code::MACHINE_RESOURCES
         && cx.job.excluded_nodes.len() + avoid.len() <= MAX_EXCLUDED_NODES
         && fits_without(cx.cluster, cx.job, &avoid);
     (avoid.is_empty() || can_avoid).then(|| {
         Command::RequeueJob(Requeue {
             job: cx.job.id.clone(),
             avoid,
-            reason: first_line(reason).to_owned(),
+            reason: first_line(&failure.to_string()).to_owned(),
         })
     })
 }

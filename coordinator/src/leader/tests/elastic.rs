@@ -1,8 +1,9 @@
 //! Tests how the leader keeps a job training when workers crash, time out or lose their
 //! connections.
 
+use convoy_common::diagnostic::Code;
 use convoy_common::ids::{Generation, Phase, Rank, StepIndex, WorkerId};
-use convoy_common::released_text;
+use convoy_state_machine::failure::from_text;
 use convoy_state_machine::job::{JobPhase, WorkerProcess};
 use convoy_state_machine::membership::HandoverSource;
 
@@ -271,7 +272,7 @@ fn unreadable_checkpoint_falls_back_to_the_previous_one() {
 #[test]
 fn reported_failure_fails_the_job_only_if_all_members_report_one() {
     let mut fixture = training();
-    let failed = |reason: &str| WorkerReport::Failed(released_text::failure(reason));
+    let failed = |reason: &str| WorkerReport::Failed(from_text(Code::OTHER, reason));
     fixture.report(1, failed("its disk is full"));
     fixture.crash(1, "exit code 1");
     fixture.form_next_generation(&[(0, position(1, 5, Phase::Train))]);
@@ -287,7 +288,7 @@ fn script_fault_of_one_member_fails_the_job_with_its_traceback_and_names_no_node
     let reason = format!("loss() raised KeyError{traceback}");
     fixture.report(
         1,
-        WorkerReport::ScriptFailed(released_text::failure(&reason)),
+        WorkerReport::ScriptFailed(from_text(Code::OTHER, &reason)),
     );
     fixture.assert_failed_with(&["worker 1: loss() raised KeyError"]);
     let reason = fixture.reason();
@@ -307,7 +308,7 @@ fn script_fault_of_a_loading_replacement_does_not_end_the_job() {
     let reason = "dataset() has no samples".to_owned();
     fixture.report(
         1,
-        WorkerReport::ScriptFailed(released_text::failure(&reason)),
+        WorkerReport::ScriptFailed(from_text(Code::OTHER, &reason)),
     );
     fixture.report_exit(1, "exit code 1");
     fixture.advance_ms(3_000, &[0]);

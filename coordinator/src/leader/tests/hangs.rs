@@ -1,10 +1,11 @@
 //! Tests how the leader reports, locates and ends hangs that no worker waits for.
 
+use convoy_common::diagnostic::Code;
 use convoy_common::hangs::{Work, WorkPauses};
 use convoy_common::ids::{Phase, WorkerId};
-use convoy_common::released_text;
 use convoy_common::stacks::ProcessStack;
 use convoy_state_machine::event::EventKind;
+use convoy_state_machine::failure::from_text;
 use convoy_state_machine::job::{Job, PhaseName};
 use convoy_state_machine::records::Progress;
 
@@ -237,7 +238,7 @@ fn error_that_the_eviction_causes_in_a_script_does_not_fail_the_job() {
     let reason = "the script raised ValueError".to_owned();
     job.fixture.report(
         0,
-        WorkerReport::ScriptFailed(released_text::failure(&reason)),
+        WorkerReport::ScriptFailed(from_text(Code::SCRIPT_EXCEPTION, &reason)),
     );
     job.fixture.advance_ms(2_000, &[]);
     assert!(!job.job().phase.is_over(), "{}", job.job().phase);

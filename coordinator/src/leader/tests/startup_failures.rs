@@ -1,8 +1,9 @@
 //! Tests how the leader handles workers that fail before their job's first generation is formed.
 
+use convoy_common::diagnostic::Code;
 use convoy_common::ids::{Generation, NodeId, Rank, WorkerId};
 use convoy_common::owner::OwnerToken;
-use convoy_common::released_text;
+use convoy_state_machine::failure::from_text;
 use convoy_state_machine::job::JobPhase;
 use convoy_state_machine::node::WithheldSlots;
 
@@ -64,7 +65,7 @@ fn worker_that_reports_a_failure_is_replaced_on_another_node() {
     let mut fixture = Fixture::attached();
     fixture.attach_agent("n2", 2);
     let reason = "cannot listen on 10.0.0.5".to_owned();
-    fixture.report(1, WorkerReport::Failed(released_text::failure(&reason)));
+    fixture.report(1, WorkerReport::Failed(from_text(Code::OTHER, &reason)));
     fixture.advance_ms(200, &[0]);
     assert_eq!(fixture.phase(), JobPhase::Forming);
     assert_eq!(worker_node(&fixture, 1), node("n2"));
@@ -188,7 +189,16 @@ fn job_avoids_a_node_with_a_full_disk_and_fails_if_no_other_is_left() {
         if other_slots > 0 {
             fixture.attach_agent("n2", other_slots);
         }
-        fixture.crash(1, FULL);
+        fixture.detach(1, "its connection broke");
+        let mut exit_report = sigkill_report();
+        exit_report.description = FULL.to_owned();
+        exit_report.cause = Some(convoy_common::exit::ExitCause::DiskUnusable);
+        let worker = fixture.worker(1);
+        fixture.agent_reports(AgentReport::Exited {
+            worker,
+            token: None,
+            exit_report,
+        });
         fixture.advance_ms(1_000, &[0]);
         let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
         assert_eq!(job.phase.is_over(), is_failed);
@@ -203,7 +213,7 @@ fn script_fault_is_not_retried_on_another_node() {
     let reason = "NameError: torch".to_owned();
     fixture.report(
         1,
-        WorkerReport::ScriptFailed(released_text::failure(&reason)),
+        WorkerReport::ScriptFailed(from_text(Code::OTHER, &reason)),
     );
     fixture.assert_failed_with(&["worker 1: NameError: torch"]);
 }

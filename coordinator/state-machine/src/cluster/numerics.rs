@@ -3,7 +3,6 @@
 //! of nodes that compute bit-identical results.
 
 use convoy_common::ids::{NodeId, StepIndex, WorkerRef};
-use convoy_common::released_text;
 
 use super::Cluster;
 use crate::command::{CommandResult, Fence, Outcome};
@@ -32,7 +31,7 @@ impl Cluster {
         // recorded.
         let lacks_kind = self.version >= ClusterVersion::HARDWARE_MOVES
             && numerics.is_none()
-            && released_text::is_kind_mismatch(&reason);
+            && crate::migrations::text::is_kind_mismatch(&reason);
         if numerics.is_some() || lacks_kind {
             if eviction_outcome == Outcome::Unchanged {
                 // The worker was already gone, so don't exclude its node. It may have exited with

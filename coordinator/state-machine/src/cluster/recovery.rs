@@ -9,8 +9,8 @@ use convoy_common::ids::{
     ClusterEpoch, Generation, Incarnation, JobId, NodeId, StepIndex, WorkerRef,
 };
 use convoy_common::job_kind::JobKind;
+use convoy_common::ledger::RECOVERY_REASON;
 use convoy_common::owner::OwnerToken;
-use convoy_common::released_text::RECOVERY_MARKER;
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
@@ -169,7 +169,7 @@ impl Cluster {
         }
         check_attempt(job, attempt)?;
         let reason = format!(
-            "{RECOVERY_MARKER}, and node {} has a checkpoint that is newer than the recovered state",
+            "{RECOVERY_REASON}, and node {} has a checkpoint that is newer than the recovered state",
             agent.node
         );
         found.key.folder.clone_from(&folder);

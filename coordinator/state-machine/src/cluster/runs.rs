@@ -5,7 +5,6 @@
 
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{JobId, StepIndex, WorkerRef};
-use convoy_common::released_text::STOPPED_MARKER;
 
 use super::Cluster;
 use crate::command::{CommandResult, Outcome, RunChange};
@@ -37,7 +36,7 @@ impl Cluster {
                 Ok(Outcome::Done)
             }
             RunChange::Stop => {
-                job.evict_all(STOPPED_MARKER);
+                job.evict_all(ExitReport::STOPPED);
                 Ok(Outcome::Done)
             }
             RunChange::Restart { reason } => self.restart_command(id, &reason),

@@ -2,7 +2,6 @@
 
 use convoy_common::command::RankFailure;
 use convoy_common::exit::ExitCause;
-use convoy_common::released_text;
 use serde::{Deserialize, Serialize};
 
 /// How a worker's process ended.
@@ -29,6 +28,9 @@ pub struct ExitReport {
 }
 
 impl ExitReport {
+    /// How the description begins if the leader stopped a command's worker. Stored in journals.
+    pub(crate) const STOPPED: &str = "stopped, as another worker failed";
+
     /// The reported cause or, for old reports, one inferred from the description.
     #[must_use]
     pub fn cause(&self) -> ExitCause {
@@ -42,7 +44,7 @@ impl ExitReport {
         } else if self.pid == 0 {
             ExitCause::NotStarted
         } else {
-            released_text::exit_cause(&self.description)
+            crate::migrations::text::exit_cause(&self.description)
         }
     }
 }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use convoy_common::exit::ExitCause;
 use convoy_common::ids::{Incarnation, NodeId, WorkerId};
 use convoy_common::job_kind::JobKind;
 use serde::{Deserialize, Serialize};
@@ -71,7 +70,7 @@ impl Job {
     }
 
     fn has_unstarted_run(&self) -> bool {
-        self.have_all_ended(|exit| exit.cause() == ExitCause::NotStarted)
+        self.have_all_ended(|exit| exit.cause().is_not_started())
     }
 
     /// Whether the job is a command whose workers have all succeeded.

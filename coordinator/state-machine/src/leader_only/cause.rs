@@ -6,7 +6,6 @@
 
 use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::{NodeId, WorkerId};
-use convoy_common::released_text;
 
 use crate::failure::{code_of_exit, from_text, with_last_lines, with_log};
 use crate::job::{ExitReport, Job};
@@ -338,7 +337,7 @@ fn reported(subject: &str, failure: &Diagnostic) -> Diagnostic {
 
 fn exit_failure(job: &Job, worker: WorkerId, exit_report: &ExitReport) -> Diagnostic {
     let (label, description) = (worker_label(job, worker), &exit_report.description);
-    let has_verb = exit_report.pid == 0 || released_text::exit_has_verb(description);
+    let has_verb = exit_report.pid == 0 || description.starts_with("ended");
     let mut text = match has_verb {
         true => format!("{label} {description}"),
         false => format!("{label} ended: {description}"),

@@ -9,12 +9,11 @@ use std::collections::BTreeSet;
 
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::NodeId;
-use convoy_common::released_text::{self, CHANGED_CODE_MARKER};
 use convoy_common::script::{CHANGED_CODE_ANNOTATION, ScriptFingerprint};
 use convoy_common::units::short_list;
 
 use crate::job::Job;
-use crate::numerics::NumericsClass;
+use crate::numerics::{NodeExclusion, NumericsClass};
 
 /// A worker lists each compiled module from outside the job's code as an unused file with a name
 /// such as `fast.so (build DIGEST)`.
@@ -147,9 +146,8 @@ pub fn explain_results(
         return Some(failure);
     };
     let changed = |effect: &str| {
-        let headline = format!(
-            "job {id} {CHANGED_CODE_MARKER} on node {node}, and the new code {effect}: {files}"
-        );
+        let headline =
+            format!("job {id} has changed code on node {node}, and the new code {effect}: {files}");
         Diagnostic::error(Code::CHANGED_CODE, headline)
     };
     if differs_only_in_imports(before, now) {
@@ -219,12 +217,27 @@ pub fn with_original_files(job: &Job, kind: &NumericsClass) -> NumericsClass {
     kind
 }
 
+/// The exclusions of nodes whose code differs from that of the job or of its other workers.
+fn exclusions(job: &Job) -> impl Iterator<Item = &NodeExclusion> {
+    job.excluded_nodes.iter().filter(|exclusion| {
+        let Some((own, class)) = job.numerics.as_ref().zip(exclusion.numerics.as_ref()) else {
+            return false;
+        };
+        // Only its files can exclude a node that computes the same bits.
+        let has_same_bits = class.script.is_some() && class.matches(own);
+        has_same_bits || (is_same_platform(own, class) && changed_files(own, class).is_some())
+    })
+}
+
+pub(crate) fn excluded_nodes(job: &Job) -> BTreeSet<NodeId> {
+    exclusions(job).map(|entry| entry.node.clone()).collect()
+}
+
 /// The job's warnings about changed code: why the first node was rejected for its code, and which
 /// changes the job has accepted.
 pub(crate) fn warnings(job: &Job) -> impl Iterator<Item = String> {
-    let reasons = job.excluded_nodes.iter().map(|excluded| &excluded.reason);
-    let mut reasons = reasons.filter(|_| !job.phase.is_over());
-    let rejected = reasons.find(|reason| released_text::is_changed_code(reason));
+    let first = exclusions(job).next().filter(|_| !job.phase.is_over());
+    let rejected = first.map(|exclusion| &exclusion.reason);
     let accepted = job.annotations.get(CHANGED_CODE_ANNOTATION);
     rejected.into_iter().chain(accepted).cloned()
 }

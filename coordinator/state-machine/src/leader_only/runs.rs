@@ -10,7 +10,6 @@ use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::{NodeId, WorkerId, WorkerRef};
 use convoy_common::job_kind::JobKind;
-use convoy_common::released_text;
 use convoy_common::units;
 
 use super::failed_installations::try_other_nodes;
@@ -227,7 +226,7 @@ impl Failure<'_> {
             Some(rank) => FailureKind::Rank {
                 unix_ms: rank.unix_ms,
             },
-            None if released_text::was_stopped_by_leader(&self.report.description)
+            None if self.report.description.starts_with(ExitReport::STOPPED)
                 && !self.worker.has_lost_node =>
             {
                 FailureKind::StoppedByLeader
@@ -243,7 +242,7 @@ impl Failure<'_> {
         let node = cluster.node(&self.worker.node);
         let is_in_service = node.is_some_and(Node::is_in_service);
         let could_start = is_in_service && !lacks_files(cluster, job, self.id);
-        cause == ExitCause::Killed || (cause == ExitCause::NotStarted && !could_start)
+        cause == ExitCause::Killed || (cause.is_not_started() && !could_start)
     }
 
     /// The description is the reason of the eviction, with the stacks.

@@ -18,6 +18,7 @@ mod workers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use convoy_common::bucket::UploadProblem;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::{EpochIndex, Generation, JobId, NodeId, StepIndex, UserName, WorkerId};
@@ -101,6 +102,8 @@ pub struct JobView {
     pub annotations: BTreeMap<String, String>,
     /// Oldest first.
     pub excluded_nodes: Vec<NodeExclusion>,
+    /// The excluded nodes whose code differs.
+    pub changed_code_nodes: BTreeSet<NodeId>,
     /// Why the job was rolled back to a checkpoint. Set until its workers form a new generation.
     pub rollback_reason: Option<String>,
     /// See [`Job::comparable_until`].
@@ -111,6 +114,7 @@ pub struct JobView {
     pub warnings: Vec<String>,
     /// Whether a worker can't write a checkpoint.
     pub cannot_save: bool,
+    pub upload_problem: Option<UploadProblem>,
     pub recovery_point: Option<RecoveryPoint>,
     /// See [`Job::lost_checkpoints`].
     pub lost_checkpoints: BTreeMap<StepIndex, String>,
@@ -177,6 +181,7 @@ pub struct LiveState<'a> {
     pub warnings: &'a [String],
     /// The newest step in the job's bucket, once an agent has told this leader.
     pub uploaded: Option<StepIndex>,
+    pub upload_problem: Option<&'a UploadProblem>,
     /// Reported progress that is newer than the committed one.
     pub progress: Option<&'a Progress>,
     /// The problems reported for the job.
@@ -198,6 +203,8 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
     let generation = job.newest_generation();
     let warnings = warnings(cluster, job, live);
     let diagnostic = reason(cluster, job, live, &warnings);
+    let workers = job.workers.iter();
+    let workers = workers.map(|(id, worker)| worker_view(job, *id, worker, live));
     JobView {
         id: job.id.clone(),
         name: job.spec.name().to_owned(),
@@ -220,11 +227,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
             JobKind::Command(_) => 0,
         },
         times: job.times,
-        workers: job
-            .workers
-            .iter()
-            .map(|(id, worker)| worker_view(job, *id, worker, live))
-            .collect(),
+        workers: workers.collect(),
         progress: progress.map(|progress| with_total_times(progress, goodput.as_ref())),
         time: TimeView::new(job, live),
         goodput,
@@ -237,6 +240,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         checkpoints: written_checkpoints(job),
         annotations: job.annotations.clone(),
         excluded_nodes: job.excluded_nodes.clone(),
+        changed_code_nodes: crate::changed_code::excluded_nodes(job),
         repeated_breaks: live
             .repeated_breaks
             .filter(|_| !job.phase.is_over())
@@ -246,6 +250,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         is_untrained_continuation: job.is_untrained_continuation(),
         warnings,
         cannot_save: !job.phase.is_over() && !live.write_errors.is_empty(),
+        upload_problem: live.upload_problem.cloned(),
         recovery_point: RecoveryPoint::new(job, live.uploaded),
         lost_checkpoints: job.lost_checkpoints(),
         inputs: live.inputs.views(job),

@@ -2,7 +2,6 @@
 
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::WorkerId;
-use convoy_common::released_text;
 
 use super::fixtures::*;
 use crate::cause::{Cause, Evidence, GracePeriods};
@@ -26,7 +25,7 @@ fn broken(worker: u32) -> Cause {
 fn failed(worker: u32, reason: &str) -> Cause {
     Cause::Failed {
         worker: WorkerId(worker),
-        failure: released_text::failure(reason),
+        failure: crate::failure::from_text(convoy_common::diagnostic::Code::OTHER, reason),
     }
 }
 

@@ -5,7 +5,6 @@ use convoy_common::diagnostic::{
 };
 use convoy_common::exit::{ExitCause, MemoryLimit};
 use convoy_common::ids::{JobId, ShardIndex, StepIndex, WorkerId};
-use convoy_common::released_text;
 
 use super::fixtures::*;
 use crate::cause::Cause;
@@ -187,7 +186,10 @@ fn released_version_stores_only_the_text_and_rejects_a_diagnostic() {
     let scenario = failed_at(released, exception());
     assert_eq!(scenario.job().failure, None);
     let shown = status(&scenario.cluster, &scenario.id, false);
-    assert_eq!(shown, released_text::failure(&exception().to_string()));
+    assert_eq!(
+        shown,
+        crate::migrations::text::failure(&exception().to_string())
+    );
     assert_eq!(shown.code, Code::SCRIPT_EXCEPTION);
     assert_eq!(shown.failed_step(), exception().failed_step());
 

@@ -61,6 +61,7 @@ pub(super) fn with_fresh_leader<T>(inspect: impl FnOnce(LiveState<'_>) -> T) -> 
         watched: None,
         warnings: &[],
         uploaded: None,
+        upload_problem: None,
         trained: &no_workers,
         forming: None,
         planning: None,

@@ -65,7 +65,7 @@ impl Agent {
     ) {
         self.last_command_exit = Some(Instant::now());
         // The leader would take this for a failure, since it may find the node in service again.
-        if exit_report.cause == ExitCause::NotStarted
+        if exit_report.cause.is_not_started()
             && self.leader_lost_at.is_some()
             && self
                 .command_of(assignment)

@@ -13,8 +13,10 @@ use convoy_client::inputs::run_on_thread;
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
 use convoy_common::spec::SpecErrors;
+use convoy_inputs::InputError;
 use convoy_process::{Child, PROCESS_LIMIT_VARIABLE, SiblingError, SpawnError};
 use convoy_session::agent::{Assignment, ExitReport};
+use rustix::io::Errno;
 use tokio::sync::oneshot;
 
 use super::WorkerContext;
@@ -65,6 +67,21 @@ pub(super) enum LaunchError {
     Stopped,
 }
 
+impl LaunchError {
+    /// Whether a disk of this node is full, over its quota or read-only.
+    fn is_disk_error(&self) -> bool {
+        if let Self::Inputs(error) | Self::Packages(error) = self
+            && let Some(InputError::DiskFull { .. }) = error.downcast_ref()
+        {
+            return true;
+        }
+        // Other programs, such as uv, pass on the system's errors only as text.
+        let text = self.to_string();
+        let errors = [Errno::NOSPC, Errno::DQUOT, Errno::ROFS];
+        errors.iter().any(|error| text.contains(&error.to_string()))
+    }
+}
+
 pub(super) struct RunningWorker {
     /// The worker, or the launcher of its sandbox.
     pub(super) child: Child,
@@ -96,6 +113,9 @@ struct Resources {
 pub(super) fn launch_failure_report(worker: &WorkerRef, error: LaunchError) -> ExitReport {
     let description = format!("could not be started: {error}");
     let mut report = ExitReport::not_started(worker.clone(), description);
+    if error.is_disk_error() {
+        report.cause = ExitCause::DiskUnusable;
+    }
     if let LaunchError::Packages(error) = &error
         && let Some(failure) = error.downcast_ref::<UvFailure>()
     {

@@ -36,7 +36,6 @@ BROKEN_SAMPLE_ATTRIBUTE = "convoy_is_sample_broken"
 # The exception attribute that holds the `Note` of `noting`.
 NOTE_ATTRIBUTE = "convoy_note"
 
-# Must match the marker in `common/src/released_text.rs`.
 EXCEPTION_MARKER = "the script raised "
 # Replaces the marker if the script is not at fault.
 BUG_PREFIX = "internal error: Convoy raised "

@@ -83,7 +83,7 @@ impl ExitReport {
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.rank_failure.is_none()
-            && matches!(self.cause, ExitCause::NotStarted | ExitCause::Failed)
+            && (self.cause.is_not_started() || self.cause == ExitCause::Failed)
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use convoy_cli::{Interrupt, Interrupts};
-use convoy_common::released_text::ERROR_PREFIX;
+use convoy_common::diagnostic::ERROR_PREFIX;
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_output::eprint_line;
 use convoy_process::{Signal, signal_process};

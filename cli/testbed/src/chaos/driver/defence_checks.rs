@@ -5,9 +5,8 @@ use std::time::Duration;
 use anyhow::ensure;
 use convoy_cli::failure;
 use convoy_client::{EventReader, EventsFrom};
-use convoy_common::bucket::{UPLOADED_ANNOTATION, uploaded_note};
+use convoy_common::bucket::{UploadNote, UploadedCheckpoint};
 use convoy_common::ids::JobId;
-use convoy_common::released_text::lacks_uploads;
 use convoy_common::spec::JobSpec;
 use convoy_documents::scenario::{Action, Scenario};
 use convoy_proto::v1;
@@ -76,15 +75,14 @@ impl ChaosDriver {
         if spec.checkpoints.bucket.is_none() {
             return Ok("the job outlasted the bucket's outage");
         }
-        let note = uploaded_note(last.generation, last.step, true);
+        let model = UploadedCheckpoint::new(last.generation, last.step, true);
         eventually(
             "the upload of the final model",
             UPLOAD_TIMEOUT,
             async || {
                 let view = self.jobs.describe(job).await?;
-                let uploaded = view.annotations.get(UPLOADED_ANNOTATION);
-                let is_complete = |text: &&String| text.ends_with(&note) && !lacks_uploads(text);
-                Ok(uploaded.filter(is_complete).map(drop))
+                let note = UploadNote::from_annotations(&view.annotations);
+                Ok(note.filter(|note| note.is_complete(model)).map(drop))
             },
         )
         .await?;

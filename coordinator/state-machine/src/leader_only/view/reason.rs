@@ -6,7 +6,6 @@
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::WorkerId;
 use convoy_common::job_kind::JobKind;
-use convoy_common::released_text;
 
 use super::training_reason::training_reason;
 use super::wording::{append, not_routine, note, prepend};
@@ -108,7 +107,7 @@ fn phase_reason(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> Diagnostic
         }
         JobPhase::Failed { reason } => {
             let stored = job.failure.as_deref().cloned();
-            let mut failure = stored.unwrap_or_else(|| released_text::failure(reason));
+            let mut failure = stored.unwrap_or_else(|| crate::migrations::text::failure(reason));
             failure.headline += job.removal_note();
             failure
         }

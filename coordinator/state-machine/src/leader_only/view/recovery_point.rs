@@ -1,8 +1,7 @@
 //! Computes the step that a job would roll back to if all of its workers were lost now.
 
-use convoy_common::bucket::UPLOADED_ANNOTATION;
+use convoy_common::bucket::UploadNote;
 use convoy_common::ids::{Generation, StepIndex};
-use convoy_common::released_text;
 
 use crate::job::Job;
 use crate::records::GenerationRecord;
@@ -40,8 +39,8 @@ impl RecoveryPoint {
 /// The newest step that the replicated state shows to be in the bucket. This includes checkpoints
 /// inherited from an earlier job that this one continues, which are in that job's folder.
 fn known_in_bucket(job: &Job) -> Option<StepIndex> {
-    let annotation = job.annotations.get(UPLOADED_ANNOTATION);
-    let uploaded = annotation.and_then(|text| released_text::uploaded_step(text));
+    let note = UploadNote::from_annotations(&job.annotations);
+    let uploaded = note.map(|note| StepIndex(note.newest.step));
     let inherited = job.checkpoints.iter().filter(|entry| {
         let generation = job.generation(entry.key.generation);
         generation.is_some_and(GenerationRecord::is_inherited)
