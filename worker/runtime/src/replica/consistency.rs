@@ -13,10 +13,9 @@ use std::time::Instant;
 use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Generation, Phase, Position, Rank, ShardIndex, StepIndex};
 use convoy_common::spec::JobSpec;
-use convoy_engine::{Comparison, EngineError, recomputed_shard};
+use convoy_engine::{Engine, EngineError, recomputed_shard};
+use convoy_step::reduce::ReduceTag;
 
-use super::group::JoinedGroup;
-use super::training::Training;
 use super::{Event, EventSender};
 
 /// This member's state digest after `step` steps.
@@ -108,27 +107,25 @@ impl ConsistencyChecks {
             every => StepIndex(step.0.saturating_sub(1) / every * every),
         }
     }
-}
 
-fn is_due(step: StepIndex, every: u64) -> bool {
-    every > 0 && step.0.is_multiple_of(every)
-}
-
-impl Training {
     /// Before a step: if a recomputation is due and this member is the owner or verifier, computes
     /// the shard's digest. Returns this member's term of the step's cross-check.
-    pub(super) fn compare_shard(&mut self) -> Result<u64, EngineError> {
-        let Some(due) = self.checks.recomputation(self.agenda.position().step) else {
+    pub(super) fn compare_shard(
+        &mut self,
+        position: Position,
+        engine: &mut dyn Engine,
+    ) -> Result<u64, EngineError> {
+        let Some(due) = self.recomputation(position.step) else {
             return Ok(0);
         };
-        let (own_rank, started_at) = (self.checks.own_rank, Instant::now());
+        let (own_rank, started_at) = (self.own_rank, Instant::now());
         let digest = if [due.owner, due.verifier].contains(&own_rank) {
-            Some(self.shard_digest(due.shard)?)
+            Some(shard_digest(engine, position, due.shard)?)
         } else {
             None
         };
         tracing::debug!(
-            step = self.agenda.position().step.0,
+            step = position.step.0,
             shard = due.shard.0,
             took_us = started_at.elapsed().as_micros(),
             "a data shard is computed twice"
@@ -141,80 +138,43 @@ impl Training {
         } else {
             word.wrapping_neg()
         };
-        self.checks.last_recomputation = Some((due.shard, digest));
+        self.last_recomputation = Some((due.shard, digest));
         Ok(contribution)
     }
 
-    /// After a step: reports the state digest if one is due. The engine first compares the members'
-    /// states itself, so that it can blame a difference on the user's code before the coordinator
-    /// blames a machine. It does the same before an evaluation, and before a checkpoint, whose
-    /// digests the coordinator also compares.
-    pub(super) fn check_state(
-        &mut self,
-        group: &JoinedGroup,
-        sender: &EventSender,
-    ) -> Result<(), EngineError> {
-        let Position {
-            generation,
-            step,
-            phase,
-        } = self.agenda.position();
-        let is_digest_due = is_due(step, self.checks.digest_every);
-        if is_digest_due || phase == Phase::Evaluate || self.agenda.is_checkpoint_planned() {
-            self.compare_members(group, Comparison::State)?;
-        }
-        if !is_digest_due {
-            return Ok(());
-        }
-        let state_digest = self.state_digest()?;
-        sender.send_lossy(Event::StateDigest(StateDigestReport {
-            generation,
-            step,
-            state_digest,
-            verified_step: self.checks.verified_step(step),
-        }));
-        Ok(())
+    pub(super) fn is_digest_due(&self, step: StepIndex) -> bool {
+        self.digest_every > 0 && step.0.is_multiple_of(self.digest_every)
     }
 
-    /// `dispute` says that two members computed different results for a shard. Returns an error
-    /// that blames the user's code if the engine finds such a cause, and otherwise `dispute`
-    /// itself.
-    pub(super) fn explain_dispute(
-        &mut self,
-        group: &JoinedGroup,
-        dispute: EngineError,
-    ) -> EngineError {
-        let Some((shard, _)) = self.checks.last_recomputation else {
-            return dispute;
-        };
-        let compared = self.compare_members(group, Comparison::DisputedShard(shard));
-        compared.err().unwrap_or(dispute)
-    }
-
-    pub(super) fn compare_members(
-        &mut self,
-        group: &JoinedGroup,
-        comparison: Comparison,
-    ) -> Result<(), EngineError> {
-        let step = self.agenda.position().step;
-        self.with_group(group, |engine, group| {
-            engine.compare_members(comparison, step, group)
+    pub(super) fn report_digest(&self, position: Position, digest: StateDigest) -> Event {
+        Event::StateDigest(StateDigestReport {
+            generation: position.generation,
+            step: position.step,
+            state_digest: digest,
+            verified_step: self.verified_step(position.step),
         })
+    }
+
+    /// The shard that was last computed twice.
+    pub(super) fn recomputed_shard(&self) -> Option<ShardIndex> {
+        self.last_recomputation.map(|(shard, _)| shard)
     }
 
     /// After a mismatch, computes the disputed shard again and reports its digest. The member has
     /// already left the group.
     pub(super) fn report_disputed_shard(
-        &mut self,
+        &self,
+        position: Position,
+        engine: &mut dyn Engine,
         sender: &EventSender,
     ) -> Result<(), EngineError> {
-        let Some((shard, first_digest)) = self.checks.last_recomputation else {
+        let Some((shard, first_digest)) = self.last_recomputation else {
             return Ok(());
         };
-        let digest = self.shard_digest(shard)?;
+        let digest = shard_digest(engine, position, shard)?;
         let Position {
             generation, step, ..
-        } = self.agenda.position();
+        } = position;
         tracing::warn!(
             step = step.0,
             shard = shard.0,
@@ -228,15 +188,23 @@ impl Training {
             shard,
             digest,
             first_digest,
-            verified_step: self.checks.verified_step(step),
+            verified_step: self.verified_step(step),
         }));
         Ok(())
     }
+}
 
-    fn shard_digest(&mut self, shard: ShardIndex) -> Result<StateDigest, EngineError> {
-        let tag = self.tag(Phase::Train);
-        self.loaded.engine.shard_digest(tag, shard)
-    }
+fn shard_digest(
+    engine: &mut dyn Engine,
+    position: Position,
+    shard: ShardIndex,
+) -> Result<StateDigest, EngineError> {
+    let tag = ReduceTag {
+        generation: position.generation,
+        step: position.step,
+        phase: Phase::Train,
+    };
+    engine.shard_digest(tag, shard)
 }
 
 /// The low 64 bits of a digest, which are the part that is reduced.

@@ -232,10 +232,8 @@ impl Training {
         self.record_time(Activity::Recovery);
         self.curves.flush();
         let (attempt, unreachable) = (group.attempt, group.unreachable());
-        let is_peer_closed = group
-            .ring
-            .check()
-            .is_err_and(|error| error.is_peer_closed());
+        let ring_status = group.ring.check();
+        let is_peer_closed = ring_status.is_err_and(|error| error.is_peer_closed());
         let position = self.agenda.position();
         let error = match result {
             Ok(TrainingOutcome::Left {
@@ -275,7 +273,8 @@ impl Training {
         }
         drop(group);
         self.leave();
-        if is_disputed && let Err(error) = self.report_disputed_shard(sender) {
+        let (checks, engine) = (&self.checks, &mut *self.loaded.engine);
+        if is_disputed && let Err(error) = checks.report_disputed_shard(position, engine, sender) {
             return error.into();
         }
         let reason = error.to_string();

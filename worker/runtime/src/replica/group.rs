@@ -194,7 +194,9 @@ impl Training {
             joined.folders.storage_mode,
             |rank, world| engine.slice_len(rank, world),
         )?;
-        self.watch_data_waits(joined);
+        let (liveness, builder) = (Arc::clone(&self.liveness), Arc::clone(&self.builder));
+        self.data_waits
+            .watch(joined, &self.loaded.files, liveness, builder);
         self.checks.set_group(&joined.roles.shards, ring.rank());
         self.compare_members(joined, Comparison::NewGroup)?;
         self.prefetch(joined)?;

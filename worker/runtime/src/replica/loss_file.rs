@@ -9,17 +9,15 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use convoy_common::ids::{Generation, WorkerRef};
-use convoy_engine::EngineError;
+use convoy_common::ids::{Generation, Rank, WorkerRef};
+use convoy_engine::{Engine, EngineError};
 use convoy_replay::losses::{MAGIC, ShardLosses, ShardOutputs, StepLosses, StepValue, file_name};
 use convoy_step::logged_values::NamedValues;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::StepReport;
 use prost::Message;
 
-use super::group::JoinedGroup;
 use super::load::LoadedJob;
-use super::training::Training;
 
 /// The longest queue of records; enough to outlast a disk that is busy with a checkpoint.
 const MAX_QUEUED_STEPS: usize = 256;
@@ -31,12 +29,12 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 /// that the record survives the loss of any two workers.
 const STEP_LOSS_WRITERS: u32 = 3;
 
-pub(super) struct StepRecord {
-    pub(super) tag: ReduceTag,
-    pub(super) report: StepReport,
-    pub(super) learning_rate: f64,
-    pub(super) shards: Vec<ShardOutputs>,
-    pub(super) values: NamedValues,
+struct StepRecord {
+    tag: ReduceTag,
+    report: StepReport,
+    learning_rate: f64,
+    shards: Vec<ShardOutputs>,
+    values: NamedValues,
 }
 
 pub(super) struct LossFile {
@@ -44,28 +42,6 @@ pub(super) struct LossFile {
     /// Closes when the thread ends.
     running: mpsc::Receiver<()>,
     has_dropped: bool,
-}
-
-impl Training {
-    pub(super) fn record_losses(
-        &mut self,
-        tag: ReduceTag,
-        report: StepReport,
-        values: NamedValues,
-        group: &JoinedGroup,
-    ) -> Result<(), EngineError> {
-        let shards = self.loaded.engine.take_shard_outputs()?;
-        if !shards.is_empty() || group.ring.rank().0 < STEP_LOSS_WRITERS {
-            self.loss_file.append(StepRecord {
-                tag,
-                report,
-                learning_rate: self.loaded.engine.learning_rate(),
-                shards,
-                values,
-            });
-        }
-        Ok(())
-    }
 }
 
 impl LossFile {
@@ -101,7 +77,29 @@ impl LossFile {
         }
     }
 
-    pub(super) fn append(&mut self, record: StepRecord) {
+    /// Records the engine's latest step.
+    pub(super) fn record(
+        &mut self,
+        engine: &mut dyn Engine,
+        rank: Rank,
+        tag: ReduceTag,
+        report: StepReport,
+        values: NamedValues,
+    ) -> Result<(), EngineError> {
+        let shards = engine.take_shard_outputs()?;
+        if !shards.is_empty() || rank.0 < STEP_LOSS_WRITERS {
+            self.append(StepRecord {
+                tag,
+                report,
+                learning_rate: engine.learning_rate(),
+                shards,
+                values,
+            });
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, record: StepRecord) {
         let is_dropped = self.records.try_send(record).is_err();
         if is_dropped && !std::mem::replace(&mut self.has_dropped, true) {
             tracing::warn!(

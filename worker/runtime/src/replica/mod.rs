@@ -8,9 +8,11 @@
 //! while it trains, so training is interrupted through the collective's abort handle, and the next
 //! group is passed through [`GroupBuilder`].
 
+mod accounting;
 mod assertions;
 mod background;
 mod benchmark;
+mod between_steps;
 mod checkpoint_timer;
 mod checkpoint_writer;
 mod consistency;
@@ -259,7 +261,8 @@ impl Replica {
             assertions::watch(replica.events.clone());
         }
         let (builder, thread_liveness) = (Arc::clone(&replica.builder), Arc::clone(&liveness));
-        let profiler = Profiler::new(replica.profile_requests.clone(), Arc::clone(&loader));
+        let requests = replica.profile_requests.clone();
+        let profiler = Profiler::new(requests, Arc::clone(&loader), Arc::clone(&liveness));
         let runner = Arc::clone(&loader);
         let body = move || {
             report_panic(&sender, || {
@@ -383,7 +386,9 @@ fn run(
             }
         };
         sender.send(assertions::review(event));
-        training.interrupt_profile(sender);
+        training
+            .profiler
+            .interrupt(&mut *training.loaded.engine, sender);
     }
     training.curves.finish();
     training.loss_file.finish();

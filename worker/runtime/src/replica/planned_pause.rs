@@ -6,19 +6,10 @@
 //! **Invariant:** all members of a group wait at the same epoch, and the command of one of them
 //! pauses the job there. The nodes of a run may have been given different epochs, or none.
 
-use std::time::Duration;
-
-use convoy_common::goodput::Activity;
 use convoy_common::ids::EpochIndex;
 use convoy_common::timeline::PAUSE_EPOCH_VARIABLE;
-use convoy_engine::EngineError;
-use convoy_membership::{DueCheckpoint, all_ready_to_switch};
-
-use super::EventSender;
-use super::group::JoinedGroup;
-use super::training::Training;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+use convoy_engine::{EngineError, Group};
+use convoy_membership::DueCheckpoint;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PlannedPause {
@@ -40,46 +31,19 @@ impl PlannedPause {
             false => due,
         }
     }
-}
 
-impl Training {
     /// The earliest pause that the command of any member has asked for.
-    pub(super) fn agree_on_pause(
-        &mut self,
-        group: &JoinedGroup,
-    ) -> Result<PlannedPause, EngineError> {
+    pub(super) fn agree(group: &Group<'_>) -> Result<Self, EngineError> {
         let text = std::env::var(PAUSE_EPOCH_VARIABLE).unwrap_or_default();
         let own: Option<u32> = text.parse().ok();
         // Each member fills its own entry, with a negative number for no pause.
-        let mut entries = vec![0; group.ring.world() as usize];
-        entries[group.ring.rank().0 as usize] = own.map_or(-1, i64::from);
-        let entries = self.with_group(group, |_, group| (group.sum)(entries))?;
+        let mut entries = vec![0; group.world as usize];
+        entries[group.rank.0 as usize] = own.map_or(-1, i64::from);
+        let entries = (group.sum)(entries)?;
         let requested = entries.into_iter().map(u32::try_from);
-        Ok(PlannedPause {
+        Ok(Self {
             epochs: requested.filter_map(Result::ok).min(),
         })
-    }
-
-    /// Returns once all members are ready to switch. If another group follows, it waits in turn.
-    pub(super) fn wait_for_pause(
-        &mut self,
-        group: &JoinedGroup,
-        sender: &EventSender,
-    ) -> Result<(), EngineError> {
-        // A generation that starts here has not reported its position yet.
-        sender.publish(&self.progress);
-        loop {
-            // Each round counts as progress, so no timeout ends the wait.
-            let armed = self.builder.armed_generation();
-            let own = vec![armed.0 as i64];
-            let sums = self.with_group(group, |_, group| (group.sum)(own))?;
-            if all_ready_to_switch(armed, sums[0] as u64, group.ring.world()) {
-                self.decide_to_switch();
-                return Ok(());
-            }
-            std::thread::sleep(POLL_INTERVAL);
-            self.record_time(Activity::Waiting);
-        }
     }
 }
 

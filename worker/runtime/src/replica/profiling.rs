@@ -10,8 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use convoy_common::hangs::Work;
+use convoy_common::ids::StepIndex;
 use convoy_common::profile::{MAX_SECONDS, MAX_STEPS};
-use convoy_engine::{EngineLoader, LineSampler, ProfileDetail};
+use convoy_engine::{Engine, EngineLoader, LineSampler, ProfileDetail};
 use convoy_membership::WorkerTask;
 use convoy_proto::v1;
 use convoy_replay::profile::Span;
@@ -19,7 +20,7 @@ use convoy_step::pauses;
 use convoy_step::times::StepTimes;
 use tempfile::TempDir;
 
-use super::training::Training;
+use super::liveness::Liveness;
 use super::{Event, EventSender};
 
 const MAX_DURATION: Duration = Duration::from_secs(MAX_SECONDS);
@@ -39,6 +40,7 @@ impl ProfileRequests {
 pub(super) struct Profiler {
     requests: ProfileRequests,
     loader: Arc<dyn EngineLoader>,
+    liveness: Arc<Liveness>,
     active: Option<ActiveProfile>,
 }
 
@@ -59,10 +61,15 @@ struct ActiveProfile {
 }
 
 impl Profiler {
-    pub(super) fn new(requests: ProfileRequests, loader: Arc<dyn EngineLoader>) -> Self {
+    pub(super) fn new(
+        requests: ProfileRequests,
+        loader: Arc<dyn EngineLoader>,
+        liveness: Arc<Liveness>,
+    ) -> Self {
         Self {
             requests,
             loader,
+            liveness,
             active: None,
         }
     }
@@ -70,34 +77,42 @@ impl Profiler {
     pub(super) fn is_recording(&self) -> bool {
         self.active.is_some()
     }
-}
 
-impl Training {
     /// Call before each task. Starts a requested profile before a step, and ends one before
     /// anything but a step or a checkpoint: an evaluation may call too many operators to record.
-    pub(super) fn profile_before(&mut self, task: WorkerTask, sender: &EventSender) {
-        self.add_completed_step(sender);
+    pub(super) fn before_task(
+        &mut self,
+        task: WorkerTask,
+        step: StepIndex,
+        engine: &mut dyn Engine,
+        sender: &EventSender,
+    ) {
+        self.add_completed_step(step, engine, sender);
         match task {
-            WorkerTask::Step { .. } if !self.profiler.is_recording() => {
-                let request = self.profiler.requests.slot().take();
+            WorkerTask::Step { .. } if !self.is_recording() => {
+                let request = self.requests.slot().take();
                 if let Some(request) = request {
-                    self.start_profile(request);
+                    self.start(request, step, engine);
                 }
             }
             WorkerTask::Step { .. } | WorkerTask::Save(_) => {}
-            WorkerTask::Evaluate { .. } => self.end_profile(Some("the epoch ended"), sender),
-            WorkerTask::Switch | WorkerTask::Done => self.interrupt_profile(sender),
+            WorkerTask::Evaluate { .. } => self.end(Some("the epoch ended"), engine, sender),
+            WorkerTask::Switch | WorkerTask::Done => self.interrupt(engine, sender),
         }
     }
 
     /// Adds the latest task to the profile if it was a step, and ends a profile that is complete.
-    fn add_completed_step(&mut self, sender: &EventSender) {
-        let Some(active) = &mut self.profiler.active else {
+    fn add_completed_step(
+        &mut self,
+        step: StepIndex,
+        engine: &mut dyn Engine,
+        sender: &EventSender,
+    ) {
+        let Some(active) = &mut self.active else {
             return;
         };
         let task_start = std::mem::replace(&mut active.task_start, Instant::now());
-        let step = self.agenda.position().step.0;
-        if step < active.first_step + active.steps.len() as u64 {
+        if step.0 < active.first_step + active.steps.len() as u64 {
             return;
         }
         let offset = task_start.duration_since(active.start);
@@ -106,38 +121,42 @@ impl Training {
             start_unix_ns: active.start_unix_ns + offset.as_nanos() as u64,
             duration_ns: active.task_start.duration_since(task_start).as_nanos() as u64,
         });
-        active.times += self.loaded.engine.times();
+        active.times += engine.times();
         if active.steps.len() >= active.request.steps.min(MAX_STEPS) as usize {
-            self.end_profile(None, sender);
+            self.end(None, engine, sender);
         } else if active.start.elapsed() >= MAX_DURATION {
-            self.end_profile(Some(&format!("{MAX_SECONDS} s had passed")), sender);
+            self.end(Some(&format!("{MAX_SECONDS} s had passed")), engine, sender);
         }
     }
 
     /// Ends the profile, if there is one, because this worker's group has ended.
-    pub(super) fn interrupt_profile(&mut self, sender: &EventSender) {
-        self.end_profile(Some("the job stopped or its workers changed"), sender);
+    pub(super) fn interrupt(&mut self, engine: &mut dyn Engine, sender: &EventSender) {
+        self.end(
+            Some("the job stopped or its workers changed"),
+            engine,
+            sender,
+        );
     }
 
-    fn start_profile(&mut self, request: v1::RecordProfile) {
+    fn start(&mut self, request: v1::RecordProfile, step: StepIndex, engine: &mut dyn Engine) {
         tracing::info!(steps = request.steps, "recording a profile");
         pauses::set_work(Work::Profiling);
         let mut notes = Vec::new();
-        let folder = self.start_operators().inspect_err(|error| {
+        let folder = start_operators(engine).inspect_err(|error| {
             notes.push(format!("no operators were recorded: {error:#}"));
         });
         let liveness = Arc::clone(&self.liveness);
         let is_waiting = Box::new(move || liveness.is_waiting());
-        let sampler = self.profiler.loader.sample_lines(is_waiting);
+        let sampler = self.loader.sample_lines(is_waiting);
         let sampler = sampler.unwrap_or_else(|error| {
             notes.push(format!("no lines were sampled: {error}"));
             None
         });
         let unix_time = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let start = Instant::now();
-        self.profiler.active = Some(ActiveProfile {
+        self.active = Some(ActiveProfile {
             request,
-            first_step: self.agenda.position().step.0 + 1,
+            first_step: step.0 + 1,
             start,
             start_unix_ns: unix_time.unwrap_or_default().as_nanos() as u64,
             task_start: start,
@@ -149,16 +168,9 @@ impl Training {
         });
     }
 
-    /// Returns the folder for the trace.
-    fn start_operators(&mut self) -> anyhow::Result<TempDir> {
-        let folder = TempDir::with_prefix("convoy-profile-")?;
-        self.loaded.engine.start_profile(ProfileDetail::Limited)?;
-        Ok(folder)
-    }
-
     /// `early_reason` says why the profile has fewer steps than were requested.
-    fn end_profile(&mut self, early_reason: Option<&str>, sender: &EventSender) {
-        let Some(mut profile) = self.profiler.active.take() else {
+    fn end(&mut self, early_reason: Option<&str>, engine: &mut dyn Engine, sender: &EventSender) {
+        let Some(mut profile) = self.active.take() else {
             return;
         };
         let duration = profile.start.elapsed();
@@ -173,7 +185,7 @@ impl Training {
         }
         if let Some(folder) = profile.folder.take() {
             let trace = folder.path().join(TRACE_FILE);
-            let limitation = match self.loaded.engine.finish_profile(&trace) {
+            let limitation = match engine.finish_profile(&trace) {
                 Ok(limitation) => limitation,
                 Err(error) => Some(format!("no operators were recorded: {error}")),
             };
@@ -194,4 +206,11 @@ impl Training {
             tracing::warn!(%error, "cannot start the thread that sums up a profile");
         }
     }
+}
+
+/// Returns the folder for the trace.
+fn start_operators(engine: &mut dyn Engine) -> anyhow::Result<TempDir> {
+    let folder = TempDir::with_prefix("convoy-profile-")?;
+    engine.start_profile(ProfileDetail::Limited)?;
+    Ok(folder)
 }

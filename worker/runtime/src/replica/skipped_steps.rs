@@ -1,14 +1,10 @@
-//! Fails a job that skips over a tenth of its steps because they are not finite. An overflow of f16 does
-//! not count, since that step is computed again with a lower loss scale.
+//! Fails a job that skips over a tenth of its steps because they are not finite. An overflow of f16
+//! does not count, since that step is computed again with a lower loss scale.
 //!
 //! **Invariant:** all members of a group have the same counts, since each generation starts at 0.
 
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_engine::EngineError;
-
-use super::group::JoinedGroup;
-use super::interruption::Interruption;
-use super::training::Training;
+use convoy_common::ids::{JobId, StepIndex};
 
 /// This many applied steps make up for a skipped one, so a job may skip a tenth of its steps.
 const APPLIED_PER_SKIPPED: u64 = 9;
@@ -28,7 +24,7 @@ pub(super) struct SkippedStretch {
 }
 
 impl SkippedStretch {
-    fn record(&mut self, is_skipped: bool) {
+    pub(super) fn record(&mut self, is_skipped: bool) {
         match is_skipped {
             true => self.skipped += 1,
             false => self.applied += 1,
@@ -38,12 +34,12 @@ impl SkippedStretch {
         }
     }
 
-    fn calls_for_checkpoint(self) -> bool {
+    pub(super) fn calls_for_checkpoint(self) -> bool {
         self.excess() == SAVING_EXCESS
     }
 
     /// Whether the job fails, after `completed` of its `total` steps.
-    fn is_fatal(self, completed: u64, total: u64) -> bool {
+    pub(super) fn is_fatal(self, completed: u64, total: u64) -> bool {
         let limit = match completed == total {
             true => MAX_FINAL_EXCESS.min(total / 2 + 1),
             false => MAX_EXCESS,
@@ -55,41 +51,18 @@ impl SkippedStretch {
         self.skipped
             .saturating_sub(self.applied / APPLIED_PER_SKIPPED)
     }
-}
 
-impl Training {
-    pub(super) fn count_skipped_step(&mut self, is_skipped: bool) {
-        self.skipped_stretch.record(is_skipped);
-        if is_skipped && self.skipped_stretch.calls_for_checkpoint() {
-            self.agenda.request_checkpoint();
-        }
-    }
-
-    /// Call after a step. Fails the job if it has skipped too many, once the checkpoint in flight
-    /// is written.
-    pub(super) fn check_skipped_steps(&mut self, group: &JoinedGroup) -> Result<(), Interruption> {
-        let step = self.agenda.position().step;
-        let total = self.loaded.timeline().total_steps();
-        if !self.skipped_stretch.is_fatal(step.0, total) {
-            return Ok(());
-        }
-        let disk_wait = self.liveness.wait_for_disk();
-        self.checkpoints.finish(&group.abort)?;
-        drop(disk_wait);
-        // Another member may still be writing its slice, or diagnosing the step.
-        let barrier = self.with_group(group, |_, group| (group.sum)(vec![0]));
-        barrier.map_err(EngineError::from)?;
-        let SkippedStretch { skipped, applied } = self.skipped_stretch;
+    /// The error of a job for which the stretch up to `step` is fatal.
+    pub(super) fn failure(self, job: &JobId, step: StepIndex) -> Diagnostic {
+        let Self { skipped, applied } = self;
         let steps = skipped + applied;
         let headline = format!(
             "{skipped} of the {steps} steps up to step {step} were skipped, because their loss or \
              gradients were not finite"
         );
-        let job = &self.loaded.me.job;
-        let error = Diagnostic::error(Code::NOT_FINITE, headline)
+        Diagnostic::error(Code::NOT_FINITE, headline)
             .hint(format!("`convoy describe {job}` shows the likely cause"))
-            .hint("if training has diverged, lower the learning rate or clip the gradients");
-        Err(EngineError::Script(error).into())
+            .hint("if training has diverged, lower the learning rate or clip the gradients")
     }
 }
 

@@ -16,16 +16,14 @@ mod account_sums;
 use std::time::{Duration, Instant};
 
 use convoy_collective::CollectiveError;
-use convoy_common::goodput::{TimeSpent, Waits};
-use convoy_common::ids::Phase;
+use convoy_common::goodput::{TimeAccount, TimeSpent, Waits};
 use convoy_common::lost_time::scale;
-use convoy_engine::EngineError;
+use convoy_engine::Engine;
 use convoy_step::times::StepTimes;
 
-use super::EventSender;
 use super::exchange::{GroupExchange, Topic};
 use super::group::JoinedGroup;
-use super::training::Training;
+use super::liveness::Liveness;
 
 use account_sums::AccountSums;
 
@@ -175,51 +173,51 @@ impl NotedStep {
     }
 }
 
-impl Training {
+impl StepNotes {
     /// Notes the latest step, which took `elapsed`. The member's own wait for data counts at once,
     /// and is all that counts if the group fails first.
-    pub(super) fn note_step(&mut self, elapsed: Duration) {
-        let mut step = NotedStep::new(self.loaded.engine.times(), elapsed);
-        if self.loaded.engine.validation_time().is_some() {
+    pub(super) fn note_step(&mut self, engine: &dyn Engine, elapsed: Duration, waits: &mut Waits) {
+        let mut step = NotedStep::new(engine.times(), elapsed);
+        if engine.validation_time().is_some() {
             // The computation includes the validation, of which the members have unequal shares.
             step.shards_us = 0;
             step.update_us = 0;
         }
-        self.progress.time.waits.data_us += step.data_us;
-        self.step_notes.steps.push(step);
+        waits.data_us += step.data_us;
+        self.steps.push(step);
     }
 
-    /// After a step: compares the members' notes if that is due, or if no step of this group
-    /// follows at once. All members decide alike.
-    pub(super) fn compare_step_notes(
+    /// Whether the members compare their notes after this step. `is_interrupted` means that no step
+    /// of this group follows at once. All members decide alike.
+    pub(super) fn is_due(&self, is_interrupted: bool) -> bool {
+        !self.steps.is_empty() && (is_interrupted || self.steps.len() >= self.due_after)
+    }
+
+    /// Compares the members' notes, and updates `time`.
+    pub(super) fn compare(
         &mut self,
         group: &JoinedGroup,
-        is_switching: bool,
-        sender: &EventSender,
-    ) -> Result<(), EngineError> {
-        let steps = self.step_notes.steps.len();
-        let is_interrupted = is_switching || self.agenda.position().phase != Phase::Train;
-        if steps == 0 || (steps < self.step_notes.due_after && !is_interrupted) {
-            return Ok(());
-        }
+        data_shards: u32,
+        time: &mut TimeAccount,
+        liveness: &Liveness,
+    ) -> Result<(), CollectiveError> {
+        let steps = self.steps.len();
         let started_at = Instant::now();
         let placement = Placement {
             rank: group.ring.rank().0 as usize,
             world: group.ring.world() as usize,
             own_shards: group.own_member.shards.len() as u64,
-            data_shards: self.loaded.spec.data_shards().into(),
+            data_shards: data_shards.into(),
             owners: group.roles.owners().into(),
-            max_owners: self.progress.time.pace.members.into(),
+            max_owners: time.pace.members.into(),
         };
-        let spent = self.progress.time.spent;
-        let own = self.step_notes.contribution(placement, spent);
+        let spent = time.spent;
+        let own = self.contribution(placement, spent);
         let mut exchange = GroupExchange::new(Topic::StepTimes, &*group.ring);
         let reduce = || own.reduce(|values| exchange.all_reduce_max(values));
-        let reduced = self.liveness.wait_uncounted(reduce)?;
-        self.step_notes
-            .conclude(&reduced, &mut self.progress.time.waits);
-        self.progress.time.spent = reduced.account.time_spent();
-        sender.publish(&self.progress);
+        let reduced = liveness.wait_uncounted(reduce)?;
+        self.conclude(&reduced, &mut time.waits);
+        time.spent = reduced.account.time_spent();
         // Benchmarks rely on this log event.
         tracing::debug!(
             target: "convoy::lost_time",

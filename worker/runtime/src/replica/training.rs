@@ -25,7 +25,8 @@ use super::checkpoint_timer::CheckpointTimer;
 use super::checkpoint_writer::{CheckpointWriter, SaveError};
 use super::consistency::ConsistencyChecks;
 use super::curves::CurveWriter;
-use super::data_waits::DataWaits;
+use super::data_waits::{DataWaits, next_task};
+use super::diagnosis::diagnose;
 use super::group::JoinedGroup;
 use super::interruption::Interruption;
 use super::last_checkpoint::LastGroup;
@@ -33,11 +34,13 @@ use super::liveness::Liveness;
 use super::load::LoadedJob;
 use super::loss_file::LossFile;
 use super::next_group::{GroupBuilder, PreparedSwitch};
+use super::planned_pause::PlannedPause;
 use super::profiling::Profiler;
 use super::progress::{CompletedWork, Progress};
 use super::skipped_steps::SkippedStretch;
 use super::step_waits::StepNotes;
 use super::stopwatch::Stopwatch;
+use super::work::work_of;
 use super::{Event, EventSender};
 
 /// The replica thread's state: the loaded job and its current group.
@@ -176,19 +179,15 @@ impl Training {
         if let WorkerTask::Save(due) = self.agenda.next_task(None) {
             self.save(due, group, sender)?;
         }
-        let pause = self.agree_on_pause(group)?;
+        let pause = self.with_group(group, |_, group| PlannedPause::agree(group))?;
         let next = self.agenda.next_task(None);
         if !matches!(next, WorkerTask::Step { epoch } if pause.is_reached(epoch)) {
             self.wait_for_store(group)?;
         }
         loop {
             let successor = self.switch.as_ref().map(PreparedSwitch::successor);
-            let task = self.next_task(successor);
-            self.allow_postponing(task);
-            self.liveness.start_task(self.agenda.position());
-            crate::current_task::start(task, self.agenda.position().step, &group.ring);
-            self.profile_before(task, sender);
-            let timed = pauses::Task::start(self.work_of(task));
+            let task = next_task(&self.loaded, &self.agenda, successor);
+            let timed = self.start_task(task, group, sender);
             match task {
                 WorkerTask::Step { epoch } if pause.is_reached(epoch) => {
                     with_full_timeout(|| self.wait_for_pause(group, sender))?;
@@ -206,6 +205,24 @@ impl Training {
         }
     }
 
+    /// Announces `task` to everything that watches this thread.
+    fn start_task(
+        &mut self,
+        task: WorkerTask,
+        group: &JoinedGroup,
+        sender: &EventSender,
+    ) -> pauses::Task {
+        let position = self.agenda.position();
+        self.data_waits
+            .allow_postponing(task, &self.loaded, &self.agenda);
+        self.liveness.start_task(position);
+        crate::current_task::start(task, position.step, &group.ring);
+        self.profiler
+            .before_task(task, position.step, &mut *self.loaded.engine, sender);
+        let is_profiling = self.profiler.is_recording();
+        pauses::Task::start(work_of(task, &self.loaded, &self.agenda, is_profiling))
+    }
+
     /// Runs one training step, advances the position and publishes the progress.
     fn step(
         &mut self,
@@ -216,11 +233,8 @@ impl Training {
         crate::injected_faults::apply(&mut *self.loaded.engine)?;
         // This member's term of a sum that is zero unless two members disagree on a data shard; see
         // `consistency`.
-        let comparison = with_full_timeout(|| self.compare_shard())?;
-        let members = group.ring.world();
-        let Position {
-            generation, step, ..
-        } = self.agenda.position();
+        let (position, engine) = (self.agenda.position(), &mut *self.loaded.engine);
+        let comparison = with_full_timeout(|| self.checks.compare_shard(position, engine))?;
         // The step's reduction also tells all members who has armed a switch to the next group, and
         // whether to save.
         let armed = self.builder.armed_generation();
@@ -245,33 +259,25 @@ impl Training {
         // Benchmarks rely on this log event.
         tracing::trace!(
             target: "convoy::step",
-            generation = generation.0,
-            step = step.0,
+            generation = position.generation.0,
+            step = position.step.0,
             "step completed"
         );
-        if all_ready_to_switch(armed, report.next_generation_sum, members) {
+        if all_ready_to_switch(armed, report.next_generation_sum, group.ring.world()) {
             self.decide_to_switch();
         }
-        let (completed, elapsed) = (self.completed(), self.take_step_time());
-        self.progress
-            .record_step(completed, epoch, &report, group.roles.owners(), elapsed);
-        self.note_step(elapsed);
-        let skipped = self.loaded.engine.skipped_samples();
-        self.progress.epoch_skips.add(report.samples, skipped);
-        let learning_rate = self.loaded.engine.learning_rate();
-        let values = self.loaded.engine.take_logged_values();
-        if self.loaded.spec.python.is_some() {
-            self.progress.record_values(learning_rate, &values);
-        }
-        self.curves.record_step(&self.progress, learning_rate);
-        sender.publish(&self.progress);
-        self.record_losses(request.tag, report, values, group)?;
+        self.record_step(epoch, request.tag, report, group, sender)?;
         // What follows is rare, and slower than a step.
         pauses::set_work(Work::Other);
         if report.skipped {
-            self.diagnose(step, group, sender);
+            let engine = &mut *self.loaded.engine;
+            let (progress, liveness) = (&self.progress, &self.liveness);
+            diagnose(engine, position.step, group, progress, liveness, sender);
         }
-        self.count_skipped_step(report.skipped);
+        self.skipped_stretch.record(report.skipped);
+        if report.skipped && self.skipped_stretch.calls_for_checkpoint() {
+            self.agenda.request_checkpoint();
+        }
         self.compare_members(group, Comparison::Step)?;
         self.check_state(group, sender)?;
         self.compare_step_notes(group, self.switch.is_some(), sender)
