@@ -31,6 +31,11 @@ pub struct Partner {
     pub own_position: u32,
 }
 
+#[must_use]
+pub fn has_shortcuts(members: usize) -> bool {
+    members >= MIN_WORLD_FOR_SHORTCUTS as usize
+}
+
 /// The next and the previous rank in the ring. `rank` must be less than `world`.
 #[must_use]
 pub fn ring_neighbours(rank: Rank, world: u32) -> [Rank; 2] {

@@ -250,7 +250,6 @@ pub(crate) struct WorkerHello {
     pub(crate) worker: WorkerRef,
     pub(crate) pid: u32,
     pub(crate) data_address: String,
-    pub(crate) supports_shortcuts: bool,
     pub(crate) supports_spares: bool,
     /// The node that the worker's token was issued to. `None` if the worker used the cluster key.
     pub(crate) token_node: Option<NodeId>,

@@ -248,7 +248,6 @@ impl<L: Log> Leader<L> {
             data_address,
             supports_spares,
             has_token: token_node.is_some(),
-            supports_shortcuts: hello.supports_shortcuts,
             build,
             numerics: None,
             has_loaded: false,

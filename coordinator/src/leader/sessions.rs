@@ -97,7 +97,6 @@ pub(super) struct WorkerSession {
     pub(super) data_address: String,
     /// Whether the worker authenticated with its job's token rather than the cluster key.
     pub(super) has_token: bool,
-    pub(super) supports_shortcuts: bool,
     pub(super) supports_spares: bool,
     /// The worker's build version.
     pub(super) build: String,

@@ -120,7 +120,6 @@ async fn attach(address: &Endpoints, worker: &v1::WorkerRef) -> WorkerSession {
         worker: Some(worker.clone()),
         pid: 1,
         data_address: format!("127.0.0.1:{}", 5000 + worker.worker_id),
-        supports_shortcuts: true,
         supports_spares: true,
     };
     let session = WorkerSession::open(address, hello, TIMEOUT).await.unwrap();

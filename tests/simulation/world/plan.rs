@@ -121,8 +121,8 @@ pub(crate) struct Plan {
     pub(crate) spares: u32,
     pub(crate) slowness: Option<Slowness>,
     pub(crate) hanging_step: Option<HangingStep>,
-    /// The workers of this node are of a release without spares and shortcuts.
-    pub(crate) old_node: Option<u64>,
+    /// The workers of this node support no spares, like those of most scripts.
+    pub(crate) node_without_spares: Option<u64>,
     pub(crate) nodes: u64,
     /// Slots per node.
     pub(crate) slots: u32,
@@ -202,7 +202,7 @@ impl Plan {
             spares: 0,
             slowness: None,
             hanging_step: None,
-            old_node: None,
+            node_without_spares: None,
             nodes,
             slots: slots as u32,
             has_own_disks: Random::new(seed ^ 0x6469_736b).chance(OWN_DISKS_PERMILLE),
@@ -372,8 +372,8 @@ impl Plan {
         Self {
             spares,
             slowness: Some(random.pick(&[node, shard])),
-            // Older releases reject a spec with spares.
-            old_node: (spares == 0 && random.chance(300)).then_some(plan.nodes - 1),
+            // All workers support spares if the spec asks for them.
+            node_without_spares: (spares == 0 && random.chance(300)).then_some(plan.nodes - 1),
             has_stragglers: false,
             samples: 60 * plan.global_batch,
             epochs: 4,

@@ -153,7 +153,6 @@ fn hello(args: &WorkerConfig, data_address: SocketAddr) -> v1::WorkerHello {
         // Spare workers don't call `loss`, whose side effects a script may rely on. So a script
         // supports spares only if its spec asks for them.
         supports_spares: args.spec.python.is_none() || args.spec.elastic.spares > 0,
-        supports_shortcuts: true,
     }
 }
 

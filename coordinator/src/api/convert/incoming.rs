@@ -163,7 +163,6 @@ pub(in crate::api) fn worker_hello(message: v1::WorkerReport) -> Result<WorkerHe
         worker: common_wire::parse_worker_ref(hello.worker.as_ref())?,
         pid: hello.pid,
         data_address: hello.data_address,
-        supports_shortcuts: hello.supports_shortcuts,
         supports_spares: hello.supports_spares,
     })
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Attempt, WorkerId, WorkerRef};
+use convoy_common::topology::has_shortcuts;
 use convoy_state_machine::cause::Cause;
 use convoy_state_machine::command::Formation;
 use convoy_state_machine::failure;
@@ -183,8 +184,8 @@ impl LiveJob {
                 cx.invalidate_view();
                 let plan = Arc::new(plan);
                 let workers = plan.members.iter().map(|member| &member.worker);
-                let security_of = self.ring.decide(cx.job, cx.sessions, workers.clone());
-                let has_shortcuts = cx.allows_shortcuts(plan.members.len(), workers);
+                let security_of = self.ring.decide(cx.job, cx.sessions, workers);
+                let has_shortcuts = has_shortcuts(plan.members.len());
                 for member in &plan.members {
                     let directive = WorkerDirective::Prepare {
                         attempt,

@@ -6,7 +6,6 @@
 
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{Generation, JobId, NodeId, Rank, WorkerRef};
-use convoy_common::topology::MIN_WORLD_FOR_SHORTCUTS;
 use convoy_state_machine::command::Fence;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::membership::WorkerLocation;
@@ -87,18 +86,6 @@ impl<'a> JobContext<'a> {
     pub(super) fn request_round(&mut self) {
         self.invalidate_view();
         *self.needs_round = true;
-    }
-
-    /// Whether a group of `world_size` workers gets shortcuts: connections in addition to the ring
-    /// that speed up all-reduces. All `participants` must support them.
-    pub(super) fn allows_shortcuts<'w>(
-        &self,
-        world_size: usize,
-        participants: impl Iterator<Item = &'w WorkerRef>,
-    ) -> bool {
-        let mut sessions = participants.map(|worker| self.sessions.worker(worker));
-        world_size >= MIN_WORLD_FOR_SHORTCUTS as usize
-            && sessions.all(|session| session.is_some_and(|session| session.supports_shortcuts))
     }
 
     /// Whether the worker can be in a generation with spares (standby members).

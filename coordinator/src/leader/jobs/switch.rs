@@ -12,6 +12,7 @@ use std::sync::Arc;
 use convoy_common::ids::{
     Attempt, Generation, Incarnation, Position, Rank, StepIndex, WorkerId, WorkerRef,
 };
+use convoy_common::topology::has_shortcuts;
 use convoy_state_machine::Command;
 use convoy_state_machine::command::Fence;
 use convoy_state_machine::job::Job;
@@ -273,7 +274,7 @@ impl LiveJob {
         self.switch.planning = Some(switch_attempt);
         cx.invalidate_view();
         let security_of = self.ring.decide(cx.job, cx.sessions, next.iter());
-        let has_shortcuts = cx.allows_shortcuts(next.len(), participants.iter());
+        let has_shortcuts = has_shortcuts(next.len());
         for worker in participants {
             let next_generation = Arc::clone(&next_generation);
             let directive = WorkerDirective::PrepareNext {

@@ -158,7 +158,6 @@ fn hello(worker: usize, worker_ref: Option<v1::WorkerRef>) -> FromWorker {
         worker: worker_ref,
         pid: 10 + worker as u32,
         data_address: format!("127.0.0.1:{}", 5_000 + worker),
-        supports_shortcuts: true,
         supports_spares: true,
     })
 }

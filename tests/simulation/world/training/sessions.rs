@@ -176,8 +176,8 @@ impl World {
             Some(agent) => ToCoordinator::Agent(agent.hello(self.plan.slots, copies)),
             None => match self.workers.get(&process) {
                 Some(worker) => {
-                    let is_current_release = self.plan.old_node != Some(node);
-                    ToCoordinator::Worker(worker.hello(process, is_current_release))
+                    let supports_spares = self.plan.node_without_spares != Some(node);
+                    ToCoordinator::Worker(worker.hello(process, supports_spares))
                 }
                 None => return,
             },

@@ -2,7 +2,7 @@
 //!
 //! - a loss for which a spare is ready gives no member more data shards
 //! - replacements end if the slowness follows a data shard
-//! - a worker of an older release is never in a generation with spares
+//! - a worker that supports no spares is never in a generation with spares
 
 use convoy_common::ids::ShardIndex;
 use convoy_state_machine::command::Resize;
@@ -53,9 +53,6 @@ impl World {
 
     /// Adds a completed step to the totals that the worker reports.
     pub(super) fn count_computed_shards(&mut self, process: u64) {
-        if self.plan.old_node == Some(self.node_of(process)) {
-            return;
-        }
         let (shards, shard_us) = (
             self.own_shards(process).len() as u64,
             self.shard_us(process),
@@ -100,16 +97,16 @@ impl World {
 
     fn check_generation(&mut self, members: &[Member]) -> CheckResult {
         let job = self.job();
-        let is_old = |member: &Member| {
-            self.plan.old_node
+        let is_unable = |member: &Member| {
+            self.plan.node_without_spares
                 == Some(node_number(
                     job.workers[&member.worker.worker].node.as_str(),
                 ))
         };
         let mut owners = members.to_vec();
         owners.retain(|member| !member.is_spare());
-        if owners.len() < members.len() && members.iter().any(is_old) {
-            return violated("a worker of an older release is in a generation with spares");
+        if owners.len() < members.len() && members.iter().any(is_unable) {
+            return violated("a worker that supports no spares is in a generation with spares");
         }
         // The job has shrunk while this generation was formed.
         if owners.len() > job.active_size() as usize {

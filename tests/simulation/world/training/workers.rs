@@ -95,15 +95,14 @@ impl Worker {
         }
     }
 
-    pub(crate) fn hello(&self, process: u64, is_current_release: bool) -> Report {
+    pub(crate) fn hello(&self, process: u64, supports_spares: bool) -> Report {
         Report::Hello(v1::WorkerHello {
             protocol_version: PROTOCOL_VERSION,
             build: "toy".to_owned(),
             worker: Some(common_wire::worker_ref(&self.id)),
             pid: pid(process),
             data_address: format!("127.0.0.1:{}", 1_024 + process % 60_000),
-            supports_spares: is_current_release,
-            supports_shortcuts: is_current_release,
+            supports_spares,
         })
     }
 }
