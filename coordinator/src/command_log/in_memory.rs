@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use convoy_consensus::{MembershipChange, Role};
+use convoy_consensus::{MembershipChange, ProposalError, Role};
 use convoy_journal::SnapshotMeta;
 use convoy_state_machine::{Cluster, Envelope};
 
@@ -15,6 +15,8 @@ pub(crate) const TERM: u64 = 1;
 pub(crate) struct InMemoryLog {
     /// While set, no events are delivered, as with a slow disk or follower.
     pub(crate) is_stalled: bool,
+    /// While set, every proposal is rejected with it.
+    pub(crate) rejection: Option<ProposalError>,
     last_id: u64,
     index: u64,
     events: VecDeque<LogEvent>,
@@ -28,6 +30,7 @@ impl Default for InMemoryLog {
         });
         Self {
             is_stalled: false,
+            rejection: None,
             last_id: 0,
             index: 0,
             events: [elected].into(),
@@ -51,6 +54,10 @@ impl InMemoryLog {
 impl Log for InMemoryLog {
     fn propose(&mut self, envelope: Envelope) -> ProposalId {
         let id = ProposalId(self.next_id());
+        if let Some(error) = self.rejection.clone() {
+            self.events.push_back(LogEvent::Rejected(id, error));
+            return id;
+        }
         self.index += 1;
         let proposal = Some(id);
         self.events

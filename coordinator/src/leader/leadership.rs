@@ -29,6 +29,8 @@ pub(super) struct Leadership {
     attempt_counter: u64,
     /// Events that arrived in the `Elected` or `Upgrading` stage.
     deferred: Vec<Event>,
+    /// The last term in which a full disk was logged as blocking the upgrade.
+    blocked_term: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,6 +54,29 @@ impl Leadership {
     /// Whether a proposal that the log has rejected is worth repeating.
     pub(super) fn may_propose(&self) -> bool {
         matches!(self.stage, Stage::Upgrading { .. } | Stage::Active { .. })
+    }
+
+    pub(super) fn is_upgrading(&self) -> bool {
+        matches!(self.stage, Stage::Upgrading { .. })
+    }
+
+    /// A full disk keeps the cluster version from being committed. That may last, so the deferred
+    /// events are told the cause instead of timing out.
+    pub(super) fn on_upgrade_blocked(&mut self, reason: &str) {
+        if self.blocked_term != self.term() {
+            self.blocked_term = self.term();
+            tracing::warn!(why = %reason, "cannot act as the leader until its disk has room");
+        }
+        for event in std::mem::take(&mut self.deferred) {
+            let reason = reason.to_owned();
+            // Agents and workers must keep trying.
+            let error = if matches!(event, Event::AgentAttach(_) | Event::WorkerAttach(_)) {
+                LeaderError::RetryLater(reason)
+            } else {
+                LeaderError::DiskFull { reason }
+            };
+            event.reject(error);
+        }
     }
 
     /// The leader's term, or 0 on a follower.

@@ -320,7 +320,13 @@ impl<L: Log> Leader<L> {
                 if self.leadership.may_propose()
                     && let Some(command) = command
                 {
-                    tracing::warn!(why = %log_error, command = ?command.command, "could not commit an update to the cluster state; will retry");
+                    if let ProposalError::DiskFull { reason } = &log_error
+                        && self.leadership.is_upgrading()
+                    {
+                        self.leadership.on_upgrade_blocked(reason);
+                    } else {
+                        tracing::warn!(why = %log_error, command = ?command.command, "could not commit an update to the cluster state; will retry");
+                    }
                     self.proposals.defer(command, waiter);
                 }
             }
