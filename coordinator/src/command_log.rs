@@ -58,7 +58,7 @@ pub(crate) trait Log: Send + 'static {
     fn transfer_leadership(&mut self);
 
     /// Results in `SnapshotRequested`, however short the log is.
-    fn request_snapshot(&mut self) {}
+    fn request_snapshot(&mut self);
 
     /// Writes a snapshot in the background.
     fn save_snapshot(&mut self, meta: SnapshotMeta, cluster: Cluster);

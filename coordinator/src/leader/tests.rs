@@ -537,6 +537,8 @@ impl Log for CorruptingLog {
 
     fn transfer_leadership(&mut self) {}
 
+    fn request_snapshot(&mut self) {}
+
     fn save_snapshot(&mut self, _: SnapshotMeta, _: Cluster) {}
 
     fn publish_addresses(&mut self, _: &Cluster) {}

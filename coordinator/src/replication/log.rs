@@ -35,6 +35,8 @@ pub(crate) struct ReplicatedLog {
     last_id: u64,
     /// Errors of requests that never reached the driver.
     local_events: VecDeque<LogEvent>,
+    /// A request for a snapshot found the queue full, and must be repeated.
+    owes_snapshot_request: bool,
 }
 
 impl ReplicatedLog {
@@ -52,6 +54,7 @@ impl ReplicatedLog {
             introduced: BTreeMap::new(),
             last_id: 0,
             local_events: VecDeque::new(),
+            owes_snapshot_request: false,
         }
     }
 
@@ -124,8 +127,7 @@ impl Log for ReplicatedLog {
     }
 
     fn request_snapshot(&mut self) {
-        // If the queue is full, the log soon grows enough for a snapshot.
-        let _ = self.enqueue(DriverRequest::Snapshot);
+        self.owes_snapshot_request = self.enqueue(DriverRequest::Snapshot).is_err();
     }
 
     fn save_snapshot(&mut self, meta: SnapshotMeta, cluster: Cluster) {
@@ -163,6 +165,30 @@ impl Log for ReplicatedLog {
     }
 
     fn next_event(&mut self) -> Option<LogEvent> {
+        // The leader loop calls this at least once per tick.
+        if self.owes_snapshot_request {
+            self.request_snapshot();
+        }
         self.local_events.pop_front()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_request_that_finds_the_queue_full_is_repeated_until_it_fits() {
+        let (requests, mut queue) = mpsc::channel(1);
+        let save: SaveSnapshot = Box::new(|_, _| {});
+        let addresses = watch::Sender::new(Addresses::default());
+        let mut log = ReplicatedLog::new(requests, save, addresses, BTreeMap::new());
+        log.read_index();
+        log.request_snapshot();
+        assert!(matches!(queue.try_recv(), Ok(DriverRequest::Read(_))));
+        assert!(log.next_event().is_none());
+        assert!(matches!(queue.try_recv(), Ok(DriverRequest::Snapshot)));
+        assert!(log.next_event().is_none());
+        assert!(queue.is_empty());
     }
 }
