@@ -104,13 +104,16 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The empty state of a cluster that lasts for one CLI command. It starts at the newest
-    /// version, because only the build that wrote its log reads it, even on resume. Job numbers
-    /// start at `first_job`, so that separate runs get different job ids.
+    /// The empty state of a cluster that lasts for one CLI command. Job numbers start at
+    /// `first_job`, so that separate runs get different job ids.
+    ///
+    /// A later build replays the run's journal from this state, so its version is fixed, and a
+    /// leader records any higher one. Runs of builds before that version recorded none, and are
+    /// replayed under it too.
     #[must_use]
     pub fn for_single_run(first_job: u64) -> Self {
         Self {
-            version: ClusterVersion::NEWEST,
+            version: ClusterVersion::ONE_PROTOCOL,
             newest_job: first_job.saturating_sub(1),
             ..Self::default()
         }

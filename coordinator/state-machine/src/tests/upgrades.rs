@@ -165,3 +165,8 @@ fn number_of_coordinators_and_length_of_addresses_are_limited() {
         &empty,
     );
 }
+
+#[test]
+fn journal_of_a_local_run_starts_at_the_same_version_in_every_later_build() {
+    assert_eq!(Cluster::for_single_run(1).version(), ClusterVersion(9));
+}
