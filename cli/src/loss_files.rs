@@ -300,6 +300,7 @@ mod tests {
             message: "node a is not connected".to_owned(),
             diagnostic: None,
             may_have_run: false,
+            is_protocol_mismatch: false,
         };
         let mut reader = LossReader::default();
         reader.warn_if_away::<()>(&node, Err(error)).unwrap();

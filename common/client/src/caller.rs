@@ -1,7 +1,6 @@
 //! Sends gRPC calls to the current leader, with retries and deduplication of commands.
 
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -33,8 +32,8 @@ pub struct Caller {
     endpoints: Endpoints,
     cache: ConnectionCache,
     client: Arc<ClientState>,
-    /// Set once a coordinator has responded, and its protocol was not refused.
-    is_protocol_checked: Arc<AtomicBool>,
+    /// The coordinators that have responded, and whose protocol was not refused.
+    checked: Arc<Mutex<Vec<CoordinatorAddress>>>,
 }
 
 /// The id and counter by which the state machine deduplicates a client's commands.
@@ -76,7 +75,7 @@ impl Caller {
         Self {
             endpoints,
             cache: ConnectionCache::default(),
-            is_protocol_checked: Arc::default(),
+            checked: Arc::default(),
             client: ClientState::new(),
         }
     }
@@ -182,7 +181,7 @@ impl Caller {
                 address: &address,
                 is_healthy: false,
             };
-            let result = match self.check_protocol(&connection).await {
+            let result = match self.check_protocol(&address, &connection).await {
                 Ok(()) => request(connection).await.map(Response::into_inner),
                 Err(status) => Err(status),
             };
@@ -195,10 +194,14 @@ impl Caller {
         .await
     }
 
-    /// Precedes the first request with one that changes nothing. A coordinator with protocol 2
-    /// would perform a request before its response showed the mismatch.
-    async fn check_protocol(&self, connection: &Connection) -> Result<(), Status> {
-        if self.is_protocol_checked.load(Ordering::Relaxed) {
+    /// Precedes the first request to a coordinator with one that changes nothing. One with
+    /// protocol 2 would perform a request before its response showed the mismatch.
+    async fn check_protocol(
+        &self,
+        address: &CoordinatorAddress,
+        connection: &Connection,
+    ) -> Result<(), Status> {
+        if self.checked().contains(address) {
             return Ok(());
         }
         let mut client = CoordinatorsClient::new(connection.clone());
@@ -206,9 +209,13 @@ impl Caller {
             Err(status) if is_protocol_mismatch(&status) => return Err(status),
             Err(status) if is_connection_loss(&status) => {}
             // The request itself will get any other error too, if it applies to it.
-            Ok(_) | Err(_) => self.is_protocol_checked.store(true, Ordering::Relaxed),
+            Ok(_) | Err(_) => self.checked().push(address.clone()),
         }
         Ok(())
+    }
+
+    fn checked(&self) -> MutexGuard<'_, Vec<CoordinatorAddress>> {
+        self.checked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,6 +6,7 @@ use std::error::Error;
 use std::fmt;
 use std::time::Duration;
 
+use convoy_access::grpc::is_protocol_mismatch;
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_wire::sources::with_sources;
@@ -35,6 +36,8 @@ pub enum ClientError {
         /// The request changes state, and an earlier attempt may have reached a leader whose
         /// response was lost.
         may_have_run: bool,
+        /// The coordinator speaks another protocol.
+        is_protocol_mismatch: bool,
     },
     /// The connection broke during a call or session.
     #[error(
@@ -140,6 +143,7 @@ impl ClientError {
                 message,
                 diagnostic: diagnostic::from_status(status).map(Box::new),
                 may_have_run: false,
+                is_protocol_mismatch: is_protocol_mismatch(status),
             }
         }
     }
@@ -171,14 +175,13 @@ impl ClientError {
 
     /// Whether the coordinator speaks another protocol.
     pub(crate) fn is_protocol_mismatch(&self) -> bool {
-        let Self::Rejected {
-            diagnostic: Some(diagnostic),
-            ..
-        } = self
-        else {
-            return false;
-        };
-        diagnostic.code == convoy_common::diagnostic::Code::OLD_VERSION
+        matches!(
+            self,
+            Self::Rejected {
+                is_protocol_mismatch: true,
+                ..
+            }
+        )
     }
 
     /// Whether one end does not accept the credentials of the other.

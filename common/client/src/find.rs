@@ -69,7 +69,7 @@ pub(crate) enum AttemptError {
     NotListening { message: String },
     /// The connection failed or broke. `sent` is set if the request may have arrived.
     ConnectionLost { message: String, sent: bool },
-    /// Retrying would not help, at any coordinator.
+    /// Retrying would not help, at any coordinator, unless this one speaks another protocol.
     Fatal(ClientError),
 }
 
@@ -95,12 +95,21 @@ impl AttemptError {
         }
     }
 
-    /// Returns the reason to retry, and whether the request may have arrived.
+    /// Returns the reason to retry, and whether the request may have arrived. The error of a
+    /// coordinator with another protocol is stored in `mismatch`.
     ///
     /// # Errors
     /// If the failure is fatal.
-    fn into_retry_reason(self) -> Result<(RetryReason, bool), ClientError> {
+    fn into_retry_reason(
+        self,
+        mismatch: &mut Option<ClientError>,
+    ) -> Result<(RetryReason, bool), ClientError> {
         Ok(match self {
+            Self::Fatal(error) if error.is_protocol_mismatch() => {
+                let message = error.to_string();
+                *mismatch = Some(error);
+                (RetryReason::ConnectionLost { message }, false)
+            }
             Self::Fatal(error) => return Err(error),
             Self::Follower { leader, sent } => (RetryReason::Follower { leader }, sent),
             Self::NotListening { message } => (RetryReason::NotListening { message }, false),
@@ -113,6 +122,9 @@ impl AttemptError {
 
 /// Runs `attempt` against each coordinator in turn until it succeeds, fails fatally or `timeout`
 /// expires. The coordinator at which it succeeds is recorded as the leader.
+///
+/// A coordinator with another protocol is passed over. Its error is returned if no leader is found:
+/// after one round, or at the timeout if others may still elect one.
 pub(crate) async fn try_until_leader<T, Attempt>(
     endpoints: &Endpoints,
     operation: Operation,
@@ -125,48 +137,38 @@ where
     let mut logger = RetryLogger::new();
     let deadline = logger.started + timeout;
     let mut search = LeaderSearch::new(&endpoints.in_try_order(), endpoints.leader());
-    // Whether any attempt so far may have reached a leader, which may then have applied it.
-    let mut may_have_arrived = false;
+    // Whether the request changes state, and an attempt may have reached a leader that applied it.
+    let mut may_have_run = false;
+    let mut mismatch = None;
     loop {
         match search.next(random_u64()) {
-            Step::Try {
-                address,
-                timeout: attempt_timeout,
-            } => {
-                let multiplier = endpoints.timeout_multiplier();
-                let attempt_timeout = attempt_timeout.map(|time| time * multiplier);
-                let attempt_deadline =
-                    attempt_timeout.map_or(deadline, |time| deadline.min(Instant::now() + time));
-                let (retry_reason, sent) =
-                    match timeout_at(attempt_deadline, attempt(address.clone())).await {
-                        Ok(Ok(response)) => {
-                            endpoints.set_leader(&address);
-                            return Ok((address, response));
-                        }
-                        Ok(Err(attempt_error)) => match attempt_error.into_retry_reason() {
-                            // The attempt failed. `Ok` allows another try; `Err` is fatal and ends
-                            // the search.
-                            Ok(retry) => retry,
-                            Err(error) => {
-                                endpoints.mark_responded();
-                                if operation.mutates && may_have_arrived {
-                                    return Err(error.after_lost_attempt());
-                                }
-                                return Err(error);
-                            }
-                        },
-                        // The request may have arrived before the timeout.
-                        Err(_) => (RetryReason::TimedOut, true),
-                    };
+            Step::Try { address, timeout } => {
+                let until = attempt_deadline(endpoints, timeout, deadline);
+                let (retry_reason, sent) = match timeout_at(until, attempt(address.clone())).await {
+                    Ok(Ok(response)) => {
+                        endpoints.set_leader(&address);
+                        return Ok((address, response));
+                    }
+                    Ok(Err(attempt_error)) => attempt_error
+                        .into_retry_reason(&mut mismatch)
+                        .map_err(|error| on_fatal(endpoints, error, may_have_run))?,
+                    // The request may have arrived before the timeout.
+                    Err(_) => (RetryReason::TimedOut, true),
+                };
                 let retry_reason = detect_forwarded_port(endpoints, &address, retry_reason);
                 tracing::debug!(%address, answer = ?retry_reason, operation = operation.description, "attempt failed");
                 record_failure(endpoints, &address, &retry_reason);
                 search.on_failure(&address, retry_reason);
-                may_have_arrived |= sent;
+                may_have_run |= operation.mutates && sent;
+                if may_have_run {
+                    // A refusal would hide that the request may have taken effect.
+                    mismatch = None;
+                }
                 if Instant::now() >= deadline {
                     break;
                 }
             }
+            Step::Wait(_) if is_mismatch_final(&search, mismatch.as_ref()) => break,
             Step::Wait(wait) => {
                 if operation.is_background {
                     logger.on_failed_round(&search, endpoints, operation);
@@ -180,8 +182,36 @@ where
             }
         }
     }
-    let details = unreachable_error(search, endpoints, operation, timeout, may_have_arrived);
-    Err(ClientError::Unreachable(Box::new(details)))
+    let details = unreachable_error(search, endpoints, operation, timeout, may_have_run);
+    Err(mismatch.unwrap_or_else(|| ClientError::Unreachable(Box::new(details))))
+}
+
+/// When an attempt with this `timeout` ends, in a search that ends at `deadline`.
+fn attempt_deadline(
+    endpoints: &Endpoints,
+    timeout: Option<Duration>,
+    deadline: Instant,
+) -> Instant {
+    let timeout = timeout.map(|time| time * endpoints.timeout_multiplier());
+    timeout.map_or(deadline, |time| deadline.min(Instant::now() + time))
+}
+
+/// Whether a coordinator speaks another protocol, and no follower of any other has responded.
+fn is_mismatch_final(search: &LeaderSearch, mismatch: Option<&ClientError>) -> bool {
+    let Some(ClientError::Rejected { address, .. }) = mismatch else {
+        return false;
+    };
+    !search.may_find_leader_besides(address)
+}
+
+/// Records a response that ends the search, and returns the error to report.
+fn on_fatal(endpoints: &Endpoints, error: ClientError, may_have_run: bool) -> ClientError {
+    endpoints.mark_responded();
+    if may_have_run {
+        error.after_lost_attempt()
+    } else {
+        error
+    }
 }
 
 /// A follower on loopback that redirects to a non-loopback leader is probably behind a forwarded
@@ -252,7 +282,7 @@ fn unreachable_error(
     endpoints: &Endpoints,
     operation: Operation,
     timeout: Duration,
-    may_have_arrived: bool,
+    may_have_run: bool,
 ) -> UnreachableError {
     UnreachableError {
         endpoints: endpoints.to_string(),
@@ -260,7 +290,7 @@ fn unreachable_error(
         timeout,
         is_leaderless: search.has_follower(),
         none_listening: should_fail_fast(&search, endpoints),
-        may_have_run: operation.mutates && may_have_arrived,
+        may_have_run,
         failures: search.into_failures(),
     }
 }

@@ -163,7 +163,7 @@ impl<S: Side> LinkTask<S> {
     }
 
     /// Returns `None` if the link is closed or has failed. An agent outlasts coordinators with
-    /// another protocol, so that its commands survive an upgrade.
+    /// another protocol, so that hosts can be upgraded in any order.
     async fn open_session(&mut self, mut last_contact: Instant) -> Option<Session<S>> {
         let mut is_mismatch_reported = false;
         loop {

@@ -71,6 +71,8 @@ pub(crate) struct LeaderSearch {
     refused_rounds: u32,
     /// A follower responded in any round.
     has_follower: bool,
+    /// The leader according to the last follower that responded.
+    named_leader: Option<CoordinatorAddress>,
     failures: FailureLog,
 }
 
@@ -85,6 +87,7 @@ impl LeaderSearch {
             all_refused: true,
             refused_rounds: 0,
             has_follower: false,
+            named_leader: None,
             failures: FailureLog::new(list),
         }
     }
@@ -139,6 +142,7 @@ impl LeaderSearch {
             RetryReason::Follower { leader } => {
                 self.has_follower = true;
                 self.electing = true;
+                self.named_leader.clone_from(&leader);
                 // Ignore a redirect to itself: the coordinator is either about to lead or out of
                 // date, and will be retried in the next round.
                 self.leader_hint = leader.filter(|leader| leader != address);
@@ -163,6 +167,11 @@ impl LeaderSearch {
     /// Whether any coordinator has responded as a follower.
     pub(crate) fn has_follower(&self) -> bool {
         self.has_follower
+    }
+
+    /// Whether the responses so far leave room for a leader other than `address`.
+    pub(crate) fn may_find_leader_besides(&self, address: &CoordinatorAddress) -> bool {
+        self.has_follower && self.named_leader.as_ref() != Some(address)
     }
 
     pub(crate) fn into_failures(self) -> Vec<EndpointFailures> {

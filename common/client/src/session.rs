@@ -114,8 +114,7 @@ impl<S: Side> Session<S> {
         if let Err(status) = &response
             && is_protocol_mismatch(status)
         {
-            // Make a retry start with another coordinator, which may have been upgraded.
-            endpoints.mark_unreachable(&address);
+            // Its epoch means nothing.
             return Err(AttemptError::from_status(&address, S::OPERATION, status));
         }
         check_epoch(endpoints, &response)?;

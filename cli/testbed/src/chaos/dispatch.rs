@@ -97,6 +97,7 @@ mod tests {
             message: "there is no such worker".to_owned(),
             diagnostic: None,
             may_have_run,
+            is_protocol_mismatch: false,
         };
         let lost = ClientError::ConnectionLost {
             address: address(),

@@ -26,6 +26,7 @@ impl ClientError {
                 message,
                 diagnostic,
                 may_have_run,
+                ..
             } => {
                 let sent = diagnostic.as_deref().cloned();
                 let mut whole = sent.unwrap_or_else(|| Diagnostic::error(code_for(*code), message));
