@@ -104,7 +104,7 @@ fn version_flag_also_prints_commit_protocol_and_formats() {
     );
     assert!(long.starts_with(&format!("{short}commit ")), "{long}");
     assert!(
-        long.contains("protocol 2") && long.contains("journal 1, snapshot 1, checkpoint 1"),
+        long.contains("protocol 3") && long.contains("journal 1, snapshot 1, checkpoint 1"),
         "{long}"
     );
 }

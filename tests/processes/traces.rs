@@ -63,12 +63,9 @@ impl CancelledJob {
         let run = Run::start(command, coordinators.folder());
         let endpoint = coordinators.endpoint(1);
         let address = endpoint.strip_prefix("http://").unwrap();
-        // A new cluster starts at version 1, which records no events.
-        eventually("the coordinator keeps events", || {
+        eventually("the coordinator leads", || {
             let cluster = http_request(address, "GET", "/v1/cluster", "");
-            cluster.is_some_and(|response| {
-                response.contains("cluster_version") && !response.contains("\"cluster_version\":1,")
-            })
+            cluster.is_some_and(|response| response.contains("\"leader\":1,"))
         });
         let job = format!("{{\"spec\": {}, \"workers\": 1}}", spec(&bench, 1));
         post(address, "/v1/jobs", &job);

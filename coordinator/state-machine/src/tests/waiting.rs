@@ -142,3 +142,20 @@ fn released_cluster_version_stores_no_fork_with_other_batches() {
         Err(Rejection::ClusterVersionNeeded { .. })
     ));
 }
+
+#[test]
+fn released_cluster_version_stores_no_learned_timeouts() {
+    let text = "
+        name = 'digits'
+        python.script = 'train.py'
+        training = { epochs = 1, global_batch = 8, data_shards = 4 }
+        checkpoints.folder = 'checkpoints'
+        elastic.learn_timeouts = true";
+    let learning = convoy_common::spec::JobSpec::parse(text, "digits.toml").unwrap();
+    let learning = StoredSpec::new(&learning).unwrap();
+    let submitted = Cluster::at_version(ClusterVersion(7)).apply(submission(&learning));
+    assert!(matches!(
+        submitted,
+        Err(Rejection::ClusterVersionNeeded { .. })
+    ));
+}
