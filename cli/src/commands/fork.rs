@@ -249,8 +249,7 @@ async fn prepare_fork(
     changes::check_freeze_epochs(spec, &fork, started_epochs)?;
     let point = fork_point(arguments, parent, spec, &ledger, &audit, &checkpoint)?;
     batches::mixture_warning(spec, &fork).iter().for_each(emit);
-    // Clusters of older releases reject `fork.earlier_code`, so set it only if the code has
-    // changed.
+    // `fork.earlier_code` is set only if the code has changed.
     let has_changed_before = spec.fork.iter().any(|fork| !fork.earlier_code.is_empty());
     let mut earlier_code = Vec::new();
     if spec.python.is_some() && (has_new_code || has_changed_before) {

@@ -172,8 +172,8 @@ impl Endpoints {
         self.state().members.clone()
     }
 
-    /// Sets the members, which are tried before other configured addresses. An empty list, as sent
-    /// by older builds, is ignored.
+    /// Sets the members, which are tried before other configured addresses. An empty list is
+    /// ignored.
     pub fn set_members(&self, members: impl IntoIterator<Item = CoordinatorAddress>) {
         let members: Vec<_> = members.into_iter().take(MAX_COORDINATORS).collect();
         if !members.is_empty() {

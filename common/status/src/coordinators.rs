@@ -25,7 +25,7 @@ pub struct Cluster {
     pub snapshot_index: u64,
     /// The size of the log on disk.
     pub log_bytes: u64,
-    /// The committed cluster version: the feature level that all coordinators support.
+    /// The committed cluster version: the format and rules of the stored state.
     pub cluster_version: u32,
     /// A one-sentence summary: whether there is a quorum, and how many failures it tolerates.
     pub health: String,

@@ -58,8 +58,8 @@ pub struct CurvePoint {
     pub accuracy: Option<f32>,
     /// Total throughput in the last few seconds of steps, excluding evaluations and checkpoints.
     pub images_per_second: f32,
-    /// The step's scheduled learning rate; null if the leader runs an older version, and for a
-    /// Python script, whose rate is among the curve's `values`.
+    /// The step's scheduled learning rate; null for a Python script, whose rate is among the
+    /// curve's `values`.
     #[serde(default)]
     pub learning_rate: Option<f64>,
 }

@@ -42,14 +42,14 @@ pub struct Job {
     /// A one-sentence explanation of the state. For a failed job, the last lines of a log may
     /// follow.
     pub reason: String,
-    /// `reason` with a code, and with its causes and hints apart. Absent from older versions.
+    /// `reason` with a code, and with its causes and hints apart.
     #[serde(default)]
     pub diagnostic: Option<Diagnostic>,
     /// The current generation (set of workers); 0 before the first.
     pub generation: u64,
     /// The maximum number of workers.
     pub workers_wanted: u32,
-    /// Scheduling options and queue position; null if the leader runs an older version.
+    /// Scheduling options and queue position.
     #[serde(default)]
     pub scheduling: Option<Scheduling>,
     /// Null unless the job is a command (an arbitrary program without training steps).
@@ -286,8 +286,7 @@ impl From<v1::JobView> for Job {
             checkpoints,
             unsaved,
             output_copies: output_copies(view.file_holders),
-            // Older leaders don't send this flag, so assume that any warning is about saving.
-            cannot_save: view.cannot_save.unwrap_or(!view.warnings.is_empty()),
+            cannot_save: view.cannot_save.unwrap_or_default(),
             warnings: view.warnings,
             inputs: view.inputs.into_iter().map(Input::from).collect(),
             barred_nodes: Vec::from_iter(view.barred_nodes.into_iter().map(BarredNode::from)),

@@ -37,7 +37,7 @@ pub struct JobSummary {
     /// A one-sentence explanation of the state.
     #[schema(example = "generation 3 trains with 4 workers: step 120 of 5000, epoch 1 of 40")]
     pub reason: String,
-    /// The code of the job's `diagnostic`; null if the leader runs an older version.
+    /// The code of the job's `diagnostic`.
     #[serde(default)]
     #[schema(example = "running")]
     pub reason_code: Option<String>,
@@ -46,14 +46,14 @@ pub struct JobSummary {
     pub warnings: Vec<String>,
     /// The maximum number of workers.
     pub workers_wanted: u32,
-    /// Scheduling options and queue position; null if the leader runs an older version.
+    /// Scheduling options and queue position.
     #[serde(default)]
     pub scheduling: Option<Scheduling>,
     /// Spare workers, and the slowdown if a worker is lost; null unless the job is training.
     pub capacity: Option<Capacity>,
     /// Workers that hold a slot, without spares.
     pub workers_live: u32,
-    /// Workers that are training; 0 during recovery, and null if the leader runs an older version.
+    /// Workers that are training; 0 during recovery.
     pub workers_training: Option<u32>,
     /// The current generation (set of workers); 0 before the first.
     pub generation: u64,
@@ -76,7 +76,7 @@ pub struct JobSummary {
     pub has_diverged: bool,
     /// The accuracy of the latest evaluation, from 0 to 1.
     pub test_accuracy: Option<f64>,
-    /// The latest evaluation; null if there is none or the leader runs an older version.
+    /// The latest evaluation; null if there is none.
     pub evaluation: Option<Evaluation>,
     /// The best evaluation, according to `training.best_by`; null like `evaluation`.
     #[serde(default)]

@@ -131,7 +131,7 @@ pub struct NodeLoad {
     pub memory_bytes: u64,
     /// Memory in use that can't be reclaimed.
     pub memory_used_bytes: u64,
-    /// Free space on the fullest disk of its agent's folders; null from an older agent.
+    /// Free space on the fullest disk of its agent's folders; null if unknown.
     #[serde(default)]
     pub disk_free_bytes: Option<u64>,
     /// The accelerators; empty without a driver.

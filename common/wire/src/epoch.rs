@@ -14,7 +14,7 @@ pub fn insert(metadata: &mut MetadataMap, epoch: ClusterEpoch) {
     metadata.insert(EPOCH_KEY, epoch.0.into());
 }
 
-/// Reads the epoch from the metadata. Defaults to 0, because older versions send none.
+/// Reads the epoch from the metadata. Defaults to 0.
 #[must_use]
 pub fn parse(metadata: &MetadataMap) -> ClusterEpoch {
     let text = metadata

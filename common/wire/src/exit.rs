@@ -20,7 +20,7 @@ pub fn exit_cause(cause: ExitCause) -> v1::ExitCause {
     }
 }
 
-/// `None` if the agent is too old to report a cause, or reports one that this build doesn't know.
+/// `None` if the agent reports no cause, or one that this build doesn't know.
 #[must_use]
 pub fn parse_exit_cause(wire: i32) -> Option<ExitCause> {
     Some(match v1::ExitCause::try_from(wire).ok()? {

@@ -38,7 +38,7 @@ export function coordinatorsPage({ signal, refresh }) {
           ['Applied', number(applied), applied === commit ? 'all committed entries' : `${number(commit - applied)} behind`],
           ['Snapshot', number(snapshot), `${count(last - snapshot, 'entry', 'entries')} ago`],
           ['Log on disk', bytes(size), `of coordinator ${cluster.answered_by}`],
-          ['Cluster version', number(version), 'supported by all coordinators'],
+          ['Cluster version', number(version), 'of the stored state'],
         ]),
         panel({ name: 'Members', id: 'members', beside: `as seen by coordinator ${cluster.answered_by}` }, members(cluster)),
         eventsPanel(happened, { none: 'No elections or changes on record.' }),

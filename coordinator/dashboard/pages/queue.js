@@ -53,7 +53,6 @@ export function queuePage({ signal, refresh }) {
     refresh();
   };
   watch(`/v1/jobs?state=waiting&limit=${PAGE}`, { signal, everyMs: EVERY_MS, take: keep('waiting'), refused: keep('refused') });
-  // An older leader lacks this endpoint; the page then omits the usage by user.
   watch('/v1/usage', { signal, everyMs: EVERY_MS, take: keep('usage') });
   const usagePanels = watchUsage(signal, refresh);
 

@@ -29,7 +29,7 @@ function reasonCell({ reason: why, warnings = [] }) {
 const owner = { name: 'Owner', class: 'cell-owner', cell: ({ owner: name }) => (name ? h('span', { class: 'id', title: name }, name) : UNKNOWN) };
 
 /**
- * The column of owners, or none: clusters without users and older coordinators report no owner.
+ * The column of owners, or none: clusters without users report no owner.
  * @param {{owner?: ?string}[]} jobs
  * @returns {object[]}
  */

@@ -78,7 +78,6 @@ impl<D: Disk> Coordinator<D> {
             events,
             hello_timeout: timings.hello_timeout,
             session_counter: Default::default(),
-            // Skip waiting for the cluster version: simulated calls have no timers.
             directory: directory.clone(),
             chaos: Chaos::new(false, own_id, handle.clone()),
             replica: handle,

@@ -69,7 +69,7 @@ pub(crate) struct CopySource {
 pub(crate) struct CopyReport {
     pub(crate) job: JobId,
     pub(crate) step: StepIndex,
-    /// `None` from older agents.
+    /// The checkpoint that the request named.
     pub(crate) target: Option<CheckpointRef>,
     pub(crate) outcome: CopyOutcome,
 }

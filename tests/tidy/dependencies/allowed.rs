@@ -35,7 +35,6 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
         "convoy-status",
         &["convoy-common", "convoy-proto", "convoy-wire"],
     ),
-    // Only its tests use `convoy-proto`.
     (
         "convoy-access",
         &["convoy-common", "convoy-files", "convoy-proto"],

@@ -48,9 +48,7 @@ pub(crate) fn clean(context: &WorkerContext, directive: &v1::Clean) -> Report {
 /// the jobs that were handled.
 fn execute(context: &WorkerContext, directive: &v1::Clean) -> anyhow::Result<v1::CleanNodeReply> {
     let options = directive.options.clone().unwrap_or_default();
-    let mut reply = v1::CleanNodeReply {
-        ..v1::CleanNodeReply::default()
-    };
+    let mut reply = v1::CleanNodeReply::default();
     // A directive without jobs either frees uploads, or asks for a page of idle jobs' ids.
     if directive.jobs.is_empty() {
         if let Some(idle) = options.uploads_idle_s.map(Duration::from_secs) {

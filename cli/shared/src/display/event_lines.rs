@@ -129,9 +129,7 @@ impl EventLines {
         let mut lines: Vec<String> = new
             .map(|warning| Diagnostic::warning(Code::OTHER, one_line(warning)).render())
             .collect();
-        // Older coordinators omit `cannot_save`, but they warn only when checkpoints can't be
-        // saved.
-        let cannot_save = view.cannot_save.unwrap_or(!view.warnings.is_empty());
+        let cannot_save = view.cannot_save();
         if self.cannot_save && !cannot_save {
             lines.push("checkpoints can be written again".to_owned());
         }

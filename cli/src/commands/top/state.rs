@@ -228,7 +228,7 @@ impl Pane {
     }
 }
 
-/// A worker's time per step, excluding waits for others. Older builds report no breakdown, so their
+/// A worker's time per step, excluding waits for others. Without a breakdown of the step, its
 /// time per data shard is used.
 fn busy_ms(worker: &Worker) -> Option<f64> {
     let reported = worker.step_times.as_ref();

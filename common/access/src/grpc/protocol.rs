@@ -59,7 +59,7 @@ pub(super) fn check_request(path: &str, headers: &HeaderMap) -> Result<(), Statu
         return Ok(());
     }
     let message = describe_mismatch(client.as_ref(), Some(&THIS_PROGRAM));
-    // Any other code would make an agent with protocol 2 exit, and end its commands.
+    // Any other code would make an agent with protocol 2 exit at once, instead of retrying.
     Err(match path {
         AGENT_SESSION => Status::unavailable(message),
         _ => Status::failed_precondition(message),

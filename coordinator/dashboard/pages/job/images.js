@@ -67,8 +67,7 @@ export function makeImages({ path, signal, changed }) {
       try {
         take(await ask(`${path}/images?from_step=${fromStep}`, options));
       } catch (error) {
-        // Don't retry a permanent refusal, as from an older leader that can't list images. The rest
-        // of the page reports other errors.
+        // Don't retry a permanent refusal. The rest of the page reports other errors.
         if (error instanceof Refused && !error.isPassing) continue;
         // Forget the request, so that the loop repeats it after the delay.
         askedMoment = null;

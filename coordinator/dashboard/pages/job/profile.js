@@ -74,7 +74,7 @@ export function makeProfile({ path, signal, refresh }) {
     try {
       newest = await insist(`${path}/profile?optional=true`, { signal });
     } catch (error) {
-      // An older leader refuses if there is none. Any other refusal is shown for the whole page.
+      // A refusal is shown for the whole page.
       if (!(error instanceof Refused)) throw error;
     }
     if (newest && !profile) await run('Recording the next steps …', () => showWhenComplete(newest));

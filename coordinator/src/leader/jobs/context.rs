@@ -96,7 +96,7 @@ impl<'a> JobContext<'a> {
 
     /// Whether the worker is connected, and so reports its stack traces and all that it waits for.
     /// For a watched command, its agent does that.
-    pub(super) fn reports_stacks(&self, worker: &WorkerRef) -> bool {
+    pub(super) fn is_connected(&self, worker: &WorkerRef) -> bool {
         if self.job.spec.is_watched() {
             return self.agent_of(worker).is_some();
         }

@@ -64,7 +64,7 @@ impl LiveJob {
                 cx,
                 HangCount::after_alarm(previous, moment, timeouts.unix_ms),
             );
-        } else if hang.workers.iter().any(|worker| cx.reports_stacks(worker)) {
+        } else if hang.workers.iter().any(|worker| cx.is_connected(worker)) {
             // Only a connected worker's position is current, so only its hang counts.
             let hangs = HangCount::after(previous, hang.position);
             if hangs.count >= MAX_HANGS {
@@ -165,7 +165,7 @@ impl LiveJob {
         // Don't evict during a checkpoint write, which would lose the state being saved. A worker
         // without a session can't report such a write.
         let mut busy = standstill.busy.iter();
-        if standstill.waits_for_disk || !busy.all(|worker| cx.reports_stacks(worker)) {
+        if standstill.waits_for_disk || !busy.all(|worker| cx.is_connected(worker)) {
             return None;
         }
         let step = standstill.position.step;

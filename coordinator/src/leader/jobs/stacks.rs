@@ -81,7 +81,7 @@ impl LiveJob {
         let stacks = cx.job.live_workers().flat_map(|worker| {
             let stacks: &[ProcessStack] = match request.answers.get(&worker) {
                 Some(answer) => answer,
-                None if cx.reports_stacks(&worker) => &silent,
+                None if cx.is_connected(&worker) => &silent,
                 None => &absent,
             };
             let id = worker.worker;
@@ -96,7 +96,7 @@ impl LiveJob {
         cx: &mut JobContext<'_>,
         suspects: &[WorkerRef],
     ) -> Option<StackReport> {
-        if !suspects.iter().any(|worker| cx.reports_stacks(worker)) {
+        if !suspects.iter().any(|worker| cx.is_connected(worker)) {
             return Some(StackReport::default());
         }
         let suspects = BTreeSet::from_iter(suspects);
@@ -195,7 +195,7 @@ impl LiveJob {
         self.drop_old_stack_request(cx.now);
         if self.stack_request.is_none() {
             let workers = cx.job.live_workers();
-            let pending = BTreeSet::from_iter(workers.filter(|worker| cx.reports_stacks(worker)));
+            let pending = BTreeSet::from_iter(workers.filter(|worker| cx.is_connected(worker)));
             for worker in &pending {
                 self.request_stacks(cx, worker);
             }

@@ -158,7 +158,7 @@ impl LiveJob {
             let workers = cx.job.live_workers();
             starting.extend(workers.filter(|worker| !cx.sessions.is_present(worker)));
         }
-        starting.retain(|worker| cx.reports_stacks(worker));
+        starting.retain(|worker| cx.is_connected(worker));
         if starting != self.stalls.starting {
             self.stalls.starting = starting;
             self.stalls.starting_since = cx.now;

@@ -59,8 +59,8 @@ impl Job {
             .is_some_and(|owner| owner.role < Role::Admin)
     }
 
-    /// A confined job runs only on nodes with a certificate. Other agents may be too old to confine
-    /// it, and would expose the cluster key to it.
+    /// A confined job runs only on nodes with a certificate. Other agents would expose the
+    /// cluster key to it.
     pub(crate) fn may_run_on(&self, node: &Node) -> bool {
         node.offer.has_certificate || !self.is_confined()
     }

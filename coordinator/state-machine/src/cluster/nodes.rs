@@ -22,8 +22,7 @@ use crate::version::ClusterVersion;
 
 impl Cluster {
     /// A clone of the state in which each node's withheld (unusable) slots are taken from `offers`.
-    /// Those are more current: they may not be committed yet, or the cluster version may be too old
-    /// to store them.
+    /// Those are more current: they may not be committed yet.
     #[must_use]
     pub fn with_current_offers<'a>(
         &self,

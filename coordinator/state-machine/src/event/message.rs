@@ -214,9 +214,7 @@ pub(crate) fn describe(
         Fact::ClusterRecovered { first_job } => format!(
             "the cluster was recovered; all workers will restart, and job numbers continue at {first_job}"
         ),
-        Fact::VersionChanged { version } => {
-            format!("all coordinators support cluster version {version}, which is in use now")
-        }
+        Fact::VersionChanged { version } => format!("cluster version {version} is in use now"),
     }
 }
 

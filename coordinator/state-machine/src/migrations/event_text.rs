@@ -37,6 +37,9 @@ pub(crate) fn describe(fact: &Fact, subject: &EventSubject) -> String {
         Fact::GenerationStarted { workers: 1.. } => {
             format!("generation {generation} trains from step {step}")
         }
+        Fact::VersionChanged { version } => {
+            format!("all coordinators support cluster version {version}, which is in use now")
+        }
         _ => message::describe(fact, subject, format_all_workers),
     }
 }
