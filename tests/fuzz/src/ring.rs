@@ -40,7 +40,7 @@ pub(crate) fn frame_seeds() -> Vec<Vec<u8>> {
 
 fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
     let length = u16::try_from(body.len()).expect("a short body");
-    let header = [b"CNVYRING", &[2, 0, kind, 0][..], &length.to_le_bytes()];
+    let header = [b"CNVYRING", &[3, 0, kind, 0][..], &length.to_le_bytes()];
     [&header.concat(), body].concat()
 }
 

@@ -200,4 +200,6 @@ impl ClusterVersion {
     pub(crate) const RECORDED_CURVES: Self = Self(9);
     /// Jobs remember the processes that were replaced, whose logs can then be read.
     pub(crate) const REPLACED_WORKERS: Self = Self(9);
+    /// An unusable disk is an exit cause.
+    pub(crate) const DISK_EXITS: Self = Self(9);
 }

@@ -21,6 +21,11 @@ impl Command {
 
             // Version 9.
             Self::RecordCurves { .. } => ClusterVersion::RECORDED_CURVES,
+            Self::WorkerEnded { exit_report, .. }
+                if exit_report.cause == Some(ExitCause::DiskUnusable) =>
+            {
+                ClusterVersion::DISK_EXITS
+            }
 
             // Version 8.
             Self::SetLimits {

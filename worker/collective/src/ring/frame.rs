@@ -19,7 +19,7 @@ use super::member::Identity;
 const MAGIC: [u8; 8] = *b"CNVYRING";
 
 /// Incremented whenever frames, operation headers or the order of segments change.
-pub(super) const PROTOCOL_VERSION: u16 = 2;
+pub(super) const PROTOCOL_VERSION: u16 = 3;
 
 const HEADER_BYTES: usize = 14;
 

@@ -155,10 +155,10 @@ fn invalid_clients_do_not_block_the_real_neighbour() {
             match number % 4 {
                 0 => client.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap(),
                 1 => client
-                    .write_all(b"CNVYRING\x02\x00\x01\x00\xff\xff")
+                    .write_all(b"CNVYRING\x03\x00\x01\x00\xff\xff")
                     .unwrap(),
                 2 => client
-                    .write_all(b"CNVYRING\x02\x00\x01\x00\x02\x00no")
+                    .write_all(b"CNVYRING\x03\x00\x01\x00\x02\x00no")
                     .unwrap(),
                 _ => client
                     .write_all(b"CNVYRING\x09\x00\x01\x00\x02\x00no")
@@ -171,7 +171,7 @@ fn invalid_clients_do_not_block_the_real_neighbour() {
         clients[3].read_to_end(&mut response).unwrap();
         let response = String::from_utf8_lossy(&response);
         assert!(
-            response.contains("got ring protocol version 9, expected 2"),
+            response.contains("got ring protocol version 9, expected 3"),
             "{response}"
         );
     });

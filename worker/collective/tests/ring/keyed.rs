@@ -150,7 +150,7 @@ fn read_frame(stream: &mut TcpStream) -> Option<Vec<u8>> {
 }
 
 fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
-    let mut frame = b"CNVYRING\x02\x00".to_vec();
+    let mut frame = b"CNVYRING\x03\x00".to_vec();
     frame.extend([kind, 0]);
     frame.extend(u16::try_from(body.len()).unwrap().to_le_bytes());
     frame.extend(body);
