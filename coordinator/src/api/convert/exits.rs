@@ -8,7 +8,7 @@ use convoy_state_machine::job::ExitReport;
 use convoy_wire::command::{parse_port, parse_rank_failure};
 use convoy_wire::diagnostic::parse_diagnostic;
 use convoy_wire::exit::parse_exit_cause;
-use convoy_wire::parse_worker_ref;
+use convoy_wire::{MalformedMessage, parse_worker_ref};
 use tonic::Status;
 
 use crate::leader::{AgentReport, WorkerExit, WorkerReport};
@@ -56,10 +56,23 @@ fn parse_exit(wire: v1::WorkerExited) -> Result<WorkerExit, Status> {
     })
 }
 
-pub(super) fn worker_failed(wire: v1::WorkerFailed) -> WorkerReport {
-    let failure = parse_diagnostic(*wire.diagnostic.unwrap_or_default());
-    match wire.is_script_fault {
+pub(super) fn worker_failed(wire: v1::WorkerFailed) -> Result<WorkerReport, Status> {
+    let missing = || MalformedMessage::missing("diagnostic");
+    let failure = parse_diagnostic(*wire.diagnostic.ok_or_else(missing)?);
+    Ok(match wire.is_script_fault {
         true => WorkerReport::ScriptFailed(failure),
         false => WorkerReport::Failed(failure),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_without_a_diagnostic_is_malformed() {
+        let status = worker_failed(v1::WorkerFailed::default()).err();
+        let code = status.as_ref().map(Status::code);
+        assert_eq!(code, Some(tonic::Code::InvalidArgument));
     }
 }

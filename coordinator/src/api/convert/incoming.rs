@@ -240,7 +240,7 @@ pub(in crate::api) fn worker_report(message: v1::WorkerReport) -> Result<WorkerR
         FromWorker::NextReady(ready) => WorkerReport::Switch(switch::next_ready(&ready)?),
         FromWorker::Entered(entered) => WorkerReport::Switch(switch::entered(&entered)?),
         FromWorker::Left(left) => WorkerReport::Switch(switch::left(&left)?),
-        FromWorker::Failed(failed) => exits::worker_failed(failed),
+        FromWorker::Failed(failed) => exits::worker_failed(failed)?,
     })
 }
 
