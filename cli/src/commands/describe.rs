@@ -441,7 +441,14 @@ mod tests {
         let job = Job::from(v1::JobView {
             job_id: "tiny-1".to_owned(),
             state: v1::JobState::Failed.into(),
-            reason: "worker 0 ended\n  the \u{1b}last line".to_owned(),
+            diagnostic: Some(Box::new(v1::Diagnostic {
+                headline: "worker 0 ended".to_owned(),
+                place: Some(Box::new(v1::Place {
+                    trace: Some("  the \u{1b}last line".to_owned()),
+                    ..Default::default()
+                })),
+                ..Default::default()
+            })),
             barred_nodes: vec![v1::BarredNode {
                 node_id: "n3".to_owned(),
                 reason: "other bits".to_owned(),
