@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::ids::{Generation, StepIndex};
+
 /// The job annotation in which the leader stores an [`UploadNote`].
 pub const UPLOADED_ANNOTATION: &str = "uploaded";
 
@@ -23,14 +25,14 @@ pub struct UploadNote {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UploadedCheckpoint {
-    pub step: u64,
+    pub step: StepIndex,
     /// `None` for the final model of a finished job.
-    generation: Option<u64>,
+    generation: Option<Generation>,
 }
 
 impl UploadedCheckpoint {
     #[must_use]
-    pub fn new(generation: u64, step: u64, is_finished: bool) -> Self {
+    pub fn new(generation: Generation, step: StepIndex, is_finished: bool) -> Self {
         let generation = (!is_finished).then_some(generation);
         Self { step, generation }
     }
@@ -44,7 +46,8 @@ impl UploadNote {
             Some((step, number)) => (step.strip_prefix("step ")?, Some(number.parse().ok()?)),
             None => (newest.strip_prefix(FINAL_MODEL)?, None),
         };
-        let step = step.parse().ok()?;
+        let step = StepIndex(step.parse().ok()?);
+        let generation = generation.map(Generation);
         let (address, missing) = rest.split_once(MISSING).unwrap_or((rest, "[],"));
         Some(Self {
             address: address.to_owned(),
@@ -98,7 +101,7 @@ mod tests {
         let check = |text: &str, is_finished: bool, missing_steps: Vec<u64>| {
             let note = UploadNote {
                 address: "s3://b/job".to_owned(),
-                newest: UploadedCheckpoint::new(3, 120, is_finished),
+                newest: UploadedCheckpoint::new(Generation(3), StepIndex(120), is_finished),
                 missing_steps,
             };
             assert_eq!(note.to_string(), text);

@@ -13,7 +13,7 @@ use convoy_cli::{Interrupt, Interrupts, block_on, summary};
 use convoy_client::JobsClient;
 use convoy_common::bucket::{UploadNote, UploadedCheckpoint, is_bucket};
 use convoy_common::diagnostic::{Code, Diagnostic, Severity};
-use convoy_common::ids::JobId;
+use convoy_common::ids::{Generation, JobId, StepIndex};
 
 use super::bucket_access::starts_from_bucket;
 use super::data_digest::hash_local_data;
@@ -156,7 +156,8 @@ async fn poll(
             .checkpoints
             .last()
             .context("the checkpoint was lost before it could be uploaded")?;
-        let newest = UploadedCheckpoint::new(newest.generation, newest.step, is_finished);
+        let (generation, step) = (Generation(newest.generation), StepIndex(newest.step));
+        let newest = UploadedCheckpoint::new(generation, step, is_finished);
         let note = UploadNote::from_annotations(&view.annotations);
         if let Some(note) = note.filter(|note| note.newest == newest) {
             screen.print_line(&one_line(&note.to_string()));

@@ -120,8 +120,8 @@ impl Summary {
     fn newest(&self) -> Option<UploadedCheckpoint> {
         let (step, generation) = self.kept.last_key_value()?;
         Some(UploadedCheckpoint::new(
-            *generation,
-            *step,
+            Generation(*generation),
+            StepIndex(*step),
             self.is_finished,
         ))
     }

@@ -37,7 +37,7 @@ impl Training {
             return Ok(());
         }
         let digest = self.state_digest()?;
-        sender.send_lossy(self.checks.report_digest(position, digest));
+        sender.send_lossy(self.checks.digest_event(position, digest));
         Ok(())
     }
 

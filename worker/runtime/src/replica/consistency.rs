@@ -146,7 +146,7 @@ impl ConsistencyChecks {
         self.digest_every > 0 && step.0.is_multiple_of(self.digest_every)
     }
 
-    pub(super) fn report_digest(&self, position: Position, digest: StateDigest) -> Event {
+    pub(super) fn digest_event(&self, position: Position, digest: StateDigest) -> Event {
         Event::StateDigest(StateDigestReport {
             generation: position.generation,
             step: position.step,

@@ -40,7 +40,7 @@ use super::progress::{CompletedWork, Progress};
 use super::skipped_steps::SkippedStretch;
 use super::step_waits::StepNotes;
 use super::stopwatch::Stopwatch;
-use super::work::work_of;
+use super::work::work_kind;
 use super::{Event, EventSender};
 
 /// The replica thread's state: the loaded job and its current group.
@@ -220,7 +220,7 @@ impl Training {
         self.profiler
             .before_task(task, position.step, &mut *self.loaded.engine, sender);
         let is_profiling = self.profiler.is_recording();
-        pauses::Task::start(work_of(task, &self.loaded, &self.agenda, is_profiling))
+        pauses::Task::start(work_kind(task, &self.loaded, &self.agenda, is_profiling))
     }
 
     /// Runs one training step, advances the position and publishes the progress.

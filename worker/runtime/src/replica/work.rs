@@ -10,7 +10,7 @@ use super::load::LoadedJob;
 /// The first steps of a generation build ranks, start loaders and select kernels.
 const WARM_UP_STEPS: u64 = 2;
 
-pub(super) fn work_of(
+pub(super) fn work_kind(
     task: WorkerTask,
     loaded: &LoadedJob,
     agenda: &Agenda,
@@ -18,7 +18,7 @@ pub(super) fn work_of(
 ) -> Work {
     match task {
         WorkerTask::Step { .. } if is_profiling => Work::Profiling,
-        WorkerTask::Step { .. } => work_of_step(loaded, agenda),
+        WorkerTask::Step { .. } => step_work_kind(loaded, agenda),
         // A Trainer has validated inside the step, so this task says nothing about that.
         WorkerTask::Evaluate { .. } if loaded.spec.runs_trainer_loop() => Work::Other,
         WorkerTask::Evaluate { .. } => Work::Evaluation,
@@ -26,7 +26,7 @@ pub(super) fn work_of(
     }
 }
 
-fn work_of_step(loaded: &LoadedJob, agenda: &Agenda) -> Work {
+fn step_work_kind(loaded: &LoadedJob, agenda: &Agenda) -> Work {
     let step = agenda.position().step;
     let timeline = loaded.timeline();
     // A Trainer runs its hooks for the end of an epoch in this step, which may differ in each

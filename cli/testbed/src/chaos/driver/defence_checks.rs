@@ -6,7 +6,7 @@ use anyhow::ensure;
 use convoy_cli::failure;
 use convoy_client::{EventReader, EventsFrom};
 use convoy_common::bucket::{UploadNote, UploadedCheckpoint};
-use convoy_common::ids::JobId;
+use convoy_common::ids::{Generation, JobId, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_documents::scenario::{Action, Scenario};
 use convoy_proto::v1;
@@ -75,7 +75,8 @@ impl ChaosDriver {
         if spec.checkpoints.bucket.is_none() {
             return Ok("the job outlasted the bucket's outage");
         }
-        let model = UploadedCheckpoint::new(last.generation, last.step, true);
+        let model =
+            UploadedCheckpoint::new(Generation(last.generation), StepIndex(last.step), true);
         eventually(
             "the upload of the final model",
             UPLOAD_TIMEOUT,

@@ -40,7 +40,7 @@ impl RecoveryPoint {
 /// inherited from an earlier job that this one continues, which are in that job's folder.
 fn known_in_bucket(job: &Job) -> Option<StepIndex> {
     let note = UploadNote::from_annotations(&job.annotations);
-    let uploaded = note.map(|note| StepIndex(note.newest.step));
+    let uploaded = note.map(|note| note.newest.step);
     let inherited = job.checkpoints.iter().filter(|entry| {
         let generation = job.generation(entry.key.generation);
         generation.is_some_and(GenerationRecord::is_inherited)
