@@ -42,7 +42,7 @@ pub struct Rendezvous {
     pub master_host: String,
     /// `None` until the agent of worker 0 has reserved a port.
     pub master_port: Option<u16>,
-    /// Counts the job's runs from 1. It is 0 if an older build sent or passed on the rendezvous.
+    /// Counts the job's runs from 1.
     #[serde(default)]
     pub run: u64,
     /// What the agent must fetch before this worker starts.

@@ -47,7 +47,7 @@ pub struct EvaluationCounts {
 pub struct Metrics {
     /// The ranking metric comes first, so that truncated views still show it.
     pub all: Vec<Metric>,
-    /// `None` if an older worker or cluster recorded only a score, or if nothing was measured.
+    /// `None` if an older release stored only a score, or if nothing was measured.
     pub ranking: Option<RankingMetric>,
 }
 

@@ -15,7 +15,7 @@ pub struct SkippedSamples {
     pub validation: u64,
     pub validation_samples: u64,
     /// Whether `train` may be too low, because it omits the steps before a checkpoint that the job
-    /// resumed from, or those run with an older worker.
+    /// resumed from, or those that an older release ran.
     pub is_lower_bound: bool,
 }
 

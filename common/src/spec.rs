@@ -150,7 +150,6 @@ pub struct JobSpec {
     #[garde(dive)]
     pub checks: ChecksSpec,
     /// Where metrics are written.
-    // Not serialized when default, so that older agents and workers accept the spec.
     #[serde(default, skip_serializing_if = "LoggingSpec::is_default")]
     #[garde(dive)]
     pub logging: LoggingSpec,
@@ -167,8 +166,7 @@ pub struct JobSpec {
     #[serde(default)]
     #[garde(skip)]
     pub env: BTreeMap<String, String>,
-    /// Inputs that `convoy submit` uploaded to nodes; not a TOML key. Older agents reject a spec
-    /// with this field, so they never train on different files with the same names.
+    /// Inputs that `convoy submit` uploaded to nodes; not a TOML key.
     #[serde(default, skip_serializing_if = "Pins::is_empty")]
     #[schemars(skip)]
     #[garde(skip)]
@@ -389,7 +387,7 @@ impl JobSpec {
     }
 }
 
-/// Skips serializing default values, so that older agents and workers accept the spec.
+/// Skips serializing default values, so that a new key leaves the JSON of stored specs unchanged.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

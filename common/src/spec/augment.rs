@@ -24,7 +24,6 @@ pub struct AugmentSpec {
     /// Mirror half of the images left to right.
     #[garde(skip)]
     pub flip: bool,
-    // Not serialized when unset, so that older agents and workers accept the spec.
     /// Take a random crop and scale it to the input size, like torchvision's `RandomResizedCrop`.
     /// The values are the minimum and maximum fraction of the area, such as `[0.08, 1.0]`.
     #[serde(skip_serializing_if = "Option::is_none")]

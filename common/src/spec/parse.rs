@@ -37,8 +37,6 @@ impl Document for JobSpec {
     /// Moves a URL in `checkpoints.folder` to `checkpoints.bucket`, drops `python.edition`, and
     /// derives the defaults of a training job.
     fn derive_defaults(&mut self, has_key: impl Fn(&str, &str) -> bool) {
-        // Older versions would mistake a URL in `folder` for a local path. They reject the unknown
-        // key `bucket`, which is the safer outcome.
         let checkpoints = &mut self.checkpoints;
         if let Some(address) = checkpoints
             .folder

@@ -88,7 +88,6 @@ impl Installation<'_> {
 
     fn download_cache(&self) -> DownloadCache {
         if self.assignment.is_confined {
-            // An older coordinator does not name the user.
             let user = self.assignment.user.clone();
             user.map_or(DownloadCache::Temporary, DownloadCache::Member)
         } else if self.context.folders.is_under_convoy_run && !self.is_sandboxed() {

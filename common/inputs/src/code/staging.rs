@@ -36,7 +36,6 @@ impl StagedCode {
         let name = Path::new(python.script.file_name().unwrap_or_default());
         let name = self.script_in_subfolder.as_deref().unwrap_or(name);
         python.script = self.folder.join(name);
-        // Update `project` only if the spec has it, since older workers would not know this key.
         if let Some(project) = &mut python.project {
             project.clone_from(&self.folder);
         }

@@ -110,8 +110,7 @@ impl Agent {
 
     pub(super) fn inject_fault(&self, request: u64, fault: Option<v1::NodeFault>) {
         let (chaos, processes) = (self.chaos.clone(), self.processes.clone());
-        // Respond only in this session: the next leader may be an older build that can't parse the
-        // response.
+        // Respond only in this session: the next leader does not know the request.
         let reporter = self.reporter.clone();
         let respond = move |result| {
             let report = wire::fault_report(request, result);

@@ -55,11 +55,9 @@ impl Trust {
     }
 }
 
-/// A spec as one agent sends it to another. The flag is inside the spec because an older agent
-/// rejects an unknown key there, whereas it would ignore a new request field and run unconfined.
+/// A spec as one agent sends it to another, with a flag that marks a member's job.
 #[derive(Serialize, Deserialize)]
 struct MarkedSpec<S> {
-    /// This must be the first key, since older agents recognise it only there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_confined: bool,
     #[serde(flatten)]

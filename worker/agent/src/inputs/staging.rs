@@ -62,7 +62,7 @@ impl StagedInputs {
         paths.chain(code_list)
     }
 
-    /// Points `spec` to the staged files, using only keys that older workers understand.
+    /// Points `spec` to the staged files.
     pub(crate) fn apply(&self, spec: &mut JobSpec) {
         spec.inputs.clear();
         if let Some(network) = &self.network {

@@ -130,7 +130,7 @@ fn path_that_is_too_long_is_reported_and_the_other_files_are_listed() {
     let long = format!("{}/", "d".repeat(200)).repeat(5) + "file";
     let (_root, folder) = folder_with(&["a.txt", &long, "z.txt"]);
     let mut part = v1::OutputsPart::default();
-    // An older client would not notice that a file is missing.
+    // Files are left out only for a caller that allows it.
     folder.list(&part).unwrap_err();
     part.allows_omissions = true;
     let page = folder.list(&part).unwrap();

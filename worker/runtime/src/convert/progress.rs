@@ -32,8 +32,7 @@ pub(crate) fn liveness(sample: LivenessSample, is_ring_encrypted: bool) -> WireR
     })
 }
 
-/// Reports output that could not be written. Sent in a heartbeat, since older coordinators would
-/// reject a new report type.
+/// Reports output that could not be written.
 pub(crate) fn unwritten(messages: Vec<String>) -> WireReport {
     WireReport::Heartbeat(v1::Heartbeat {
         unwritten: Some(v1::Unwritten {

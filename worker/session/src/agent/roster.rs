@@ -27,7 +27,7 @@ pub struct Assignment {
     /// Whether the job was submitted by a non-admin user, so that its variables, paths and
     /// operators are restricted.
     pub is_confined: bool,
-    /// Who submitted the job. `None` on a cluster without users, or from an older coordinator.
+    /// Who submitted the job. `None` on a cluster without users.
     pub user: Option<String>,
     /// Authenticates the worker's sessions. Empty if it uses the cluster key instead.
     pub token: String,
