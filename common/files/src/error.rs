@@ -11,6 +11,13 @@ use rustix::io::Errno;
 /// The `operation` for creating a folder.
 pub(crate) const CREATE_FOLDER: &str = "create folder";
 
+/// The errors that say nothing about a file, but that its disk takes no more data.
+const UNUSABLE_DISK: [io::ErrorKind; 3] = [
+    io::ErrorKind::StorageFull,
+    io::ErrorKind::QuotaExceeded,
+    io::ErrorKind::ReadOnlyFilesystem,
+];
+
 /// An operation on a file or folder that failed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {operation} {}: {reason}", path.display())]
@@ -156,6 +163,8 @@ pub fn io_diagnostic(error: &io::Error) -> Diagnostic {
         Code::FILE_NOT_FOUND
     } else if error.kind() == io::ErrorKind::AlreadyExists {
         Code::FILE_EXISTS
+    } else if UNUSABLE_DISK.contains(&error.kind()) {
+        Code::MACHINE_RESOURCES
     } else {
         Code::FILE_ACCESS
     };

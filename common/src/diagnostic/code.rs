@@ -64,13 +64,13 @@ codes! {
     FILE_NOT_FOUND = "file-not-found";
     /// Something would be overwritten.
     FILE_EXISTS = "file-exists";
-    /// A file can't be read or written, or its disk is full.
+    /// A file can't be read or written.
     FILE_ACCESS = "file-access";
     /// A program or library that Convoy needs is not installed.
     MISSING_PROGRAM = "missing-program";
     /// GPUs were requested, but there are too few that work.
     NO_GPU = "no-gpu";
-    /// The machine is short of a resource, such as CPUs, memory or disk space.
+    /// The machine is short of a resource, such as CPUs, memory or writable disk space.
     MACHINE_RESOURCES = "machine-resources";
     /// An address or interface is unusable, slow or unprotected.
     NETWORK_SETUP = "network-setup";

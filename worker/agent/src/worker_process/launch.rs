@@ -1,6 +1,7 @@
 //! Starts a worker's process: copies the job's inputs to this node (*staging*), claims the worker's
 //! folders and GPUs, and puts the process into its cgroup and sandbox.
 
+mod disk_errors;
 mod program;
 mod python;
 
@@ -13,10 +14,8 @@ use convoy_client::inputs::run_on_thread;
 use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
 use convoy_common::spec::SpecErrors;
-use convoy_inputs::InputError;
 use convoy_process::{Child, PROCESS_LIMIT_VARIABLE, SiblingError, SpawnError};
 use convoy_session::agent::{Assignment, ExitReport};
-use rustix::io::Errno;
 use tokio::sync::oneshot;
 
 use super::WorkerContext;
@@ -65,21 +64,6 @@ pub(super) enum LaunchError {
     NoEnvironment(String),
     #[error("the worker was stopped during startup")]
     Stopped,
-}
-
-impl LaunchError {
-    /// Whether a disk of this node is full, over its quota or read-only.
-    fn is_disk_error(&self) -> bool {
-        if let Self::Inputs(error) | Self::Packages(error) = self
-            && let Some(InputError::DiskFull { .. }) = error.downcast_ref()
-        {
-            return true;
-        }
-        // Other programs, such as uv, pass on the system's errors only as text.
-        let text = self.to_string();
-        let errors = [Errno::NOSPC, Errno::DQUOT, Errno::ROFS];
-        errors.iter().any(|error| text.contains(&error.to_string()))
-    }
 }
 
 pub(super) struct RunningWorker {
