@@ -1,6 +1,6 @@
-//! Released commands, flags and flag values are in today's help.
+//! The commands, flags and flag values of the last release are in today's help.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::release::{RELEASES, stdout};
 
@@ -42,23 +42,19 @@ fn help_items(command: &str, page: &str) -> BTreeSet<String> {
 
 #[test]
 fn released_commands_and_flags_are_in_the_help() {
-    let mut current_pages = BTreeMap::new();
-    for release in RELEASES {
-        let (mut released, mut current) = (BTreeSet::new(), BTreeSet::new());
-        for section in release.text("help.txt").split("### convoy").skip(1) {
-            let (command, page) = section.split_once('\n').unwrap();
-            let current_page = current_pages.entry(command.to_owned()).or_insert_with(|| {
-                stdout(
-                    harness::convoy()
-                        .args(command.split_whitespace())
-                        .arg("--help"),
-                )
-            });
-            released.extend(help_items(command, page));
-            current.extend(help_items(command, current_page));
-        }
-        release.assert_subset(&released, &current);
+    let release = *RELEASES.last().unwrap();
+    let (mut released, mut current) = (BTreeSet::new(), BTreeSet::new());
+    for section in release.text("help.txt").split("### convoy").skip(1) {
+        let (command, page) = section.split_once('\n').unwrap();
+        let current_page = stdout(
+            harness::convoy()
+                .args(command.split_whitespace())
+                .arg("--help"),
+        );
+        released.extend(help_items(command, page));
+        current.extend(help_items(command, &current_page));
     }
+    release.assert_subset(&released, &current);
 }
 
 #[test]

@@ -130,18 +130,26 @@ fn released_snapshot_loads_the_same_jobs() {
     assert_reports_released_jobs(release, &cluster);
 }
 
-/// Both are new in cluster version 7.
 #[test]
-fn released_journal_and_backup_keep_the_usage_and_the_finished_command() {
+fn released_journal_and_backup_keep_the_usage() {
+    for release in releases_since("ef832ff") {
+        let replayed = start_coordinator(release.unpack().path());
+        for cluster in [replayed, recover_coordinator(release)] {
+            wait_until_migrated(release, &cluster);
+            // The period must include the day of the release, whenever this test runs.
+            let usage = query(&cluster, "usage --since 36500d");
+            let released = release.json("usage.json");
+            assert_same_values("usage", &released, &usage, &["since_unix_ms"]);
+        }
+    }
+}
+
+#[test]
+fn released_journal_and_backup_keep_the_finished_command() {
     let release = Release("ef832ff");
     let replayed = start_coordinator(release.unpack().path());
     for cluster in [replayed, recover_coordinator(release)] {
         wait_until_migrated(release, &cluster);
-        // The period must include the day of the release, whenever this test runs.
-        let usage = query(&cluster, "usage --since 36500d");
-        let released = release.json("usage.json");
-        assert_same_values("usage", &released, &usage, &["since_unix_ms"]);
-
         let command = query(&cluster, "describe note-5");
         let released = release.json("command.json");
         assert_same_values("describe", &released, &command, &VARYING_FIELDS);

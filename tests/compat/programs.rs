@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::release::{repository, stdout};
 
-const LAST_RELEASE: &str = "ef832ffaa2342a0f703a8bb3a2e62d31812a6945";
+const LAST_RELEASE: &str = "a53e51eabdcc33fb7079e6a579c5083ca7ddc168";
 
 /// Each is built by the package of the same name.
 const PROGRAMS: [&str; 4] = [

@@ -11,12 +11,13 @@ use tempfile::TempDir;
 /// Fixtures stay in the git history for good, so they must be small.
 const MAX_FIXTURE_BYTES: u64 = 1_000_000;
 
-pub(crate) const RELEASES: [Release; 5] = [
+pub(crate) const RELEASES: [Release; 6] = [
     Release("45c628c"),
     Release("35a23b3"),
     Release("37a259b"),
     Release("f4179da"),
     Release("ef832ff"),
+    Release("a53e51e"),
 ];
 
 /// A released commit, by its short hash.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use convoy_stores::mock::MockBucket;
 use harness::TestFolder;
@@ -11,7 +12,9 @@ use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
 use serde_json::Value;
 
 use crate::buckets::{convoy_with_bucket, upload};
-use crate::release::{Release, convoy_command, convoy_json, metric_rows, read_json, stdout};
+use crate::release::{
+    Release, convoy_command, convoy_in, convoy_json, metric_rows, read_json, stdout,
+};
 
 /// Another CPU or torch rounds differently. A lost part of the state changes the curves far more.
 const CURVE_TOLERANCE: f64 = 1e-4;
@@ -62,9 +65,46 @@ pub(crate) const SYNC_BATCH_NORM: StoredScript = StoredScript {
     paused_step: 12,
 };
 
-pub(crate) const LIGHTNING: StoredScript = StoredScript {
+/// Of edition 1, which imitated a Trainer whose own loop it now needs.
+const IMITATED_LIGHTNING: StoredScript = StoredScript {
     release: Release("ef832ff"),
     name: "lightning",
+    paused_step: 16,
+    ..LIGHTNING_LOSS
+};
+
+/// As [`IMITATED_LIGHTNING`].
+const IMITATED_HUGGING_FACE: StoredScript = StoredScript {
+    release: Release("ef832ff"),
+    name: "hugging-face",
+    paused_step: 12,
+    ..HUGGING_FACE_LOSS
+};
+
+/// Its spec has no `python.edition`, and so had edition 1.
+const LAST_PLAIN_SCRIPT: StoredScript = StoredScript {
+    release: Release("a53e51e"),
+    paused_step: 10,
+    ..FIRST_SCRIPT
+};
+
+const LAST_RANKS: StoredScript = StoredScript {
+    release: Release("a53e51e"),
+    paused_step: 8,
+    ..RANKS
+};
+
+const STREAMED: StoredScript = StoredScript {
+    release: Release("a53e51e"),
+    name: "streamed",
+    packages: &[],
+    curves: &["train/loss", "validation/loss", "learning_rate"],
+    paused_step: 10,
+};
+
+pub(crate) const LIGHTNING_LOSS: StoredScript = StoredScript {
+    release: Release("a53e51e"),
+    name: "lightning-loss",
     packages: EXAMPLE_PACKAGES,
     curves: &[
         "train/loss",
@@ -75,12 +115,24 @@ pub(crate) const LIGHTNING: StoredScript = StoredScript {
     paused_step: 16,
 };
 
-pub(crate) const HUGGING_FACE: StoredScript = StoredScript {
-    release: Release("ef832ff"),
-    name: "hugging-face",
+pub(crate) const LIGHTNING_STEP: StoredScript = StoredScript {
+    name: "lightning-step",
+    paused_step: 18,
+    ..LIGHTNING_LOSS
+};
+
+pub(crate) const HUGGING_FACE_LOSS: StoredScript = StoredScript {
+    release: Release("a53e51e"),
+    name: "hugging-face-loss",
     packages: &["trainer-packages", "example-packages", "torchvision"],
     curves: &["train/loss", "validation/loss", "learning_rate"],
-    paused_step: 12,
+    paused_step: 16,
+};
+
+pub(crate) const HUGGING_FACE_STEP: StoredScript = StoredScript {
+    name: "hugging-face-step",
+    paused_step: 18,
+    ..HUGGING_FACE_LOSS
 };
 
 /// A run in today's programs that continued a released one, and wrote `summary.json`.
@@ -113,17 +165,46 @@ impl StoredScript {
         read_json(&stored.join(file))["summary"].take()
     }
 
+    fn resume_command(&self, project: &Path) -> Command {
+        let name = self.name;
+        let resume = format!("run train.toml --workers 1 --resume={name}-2 --summary summary.json");
+        convoy_command(project, &resume)
+    }
+
+    fn assert_paused_run_is_refused_and_keeps_its_weights(&self, reason: &str) {
+        let Some(variables) = self.variables() else {
+            return;
+        };
+        let (stored, name) = (self.release.unpack(), self.name);
+        let project = stored.path().join(name);
+        let output = self
+            .resume_command(&project)
+            .envs(variables)
+            .output()
+            .unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!output.status.success() && text.contains(reason), "{text}");
+
+        let finished = self.finished_summary(stored.path());
+        let paused = format!(
+            "checkpoints/{name}-2/step-{:08}/manifest.json",
+            self.paused_step
+        );
+        for (number, record) in [(1, finished), (2, read_json(&project.join(paused)))] {
+            let fetch = format!("fetch {name}-{number} --work-dir .convoy");
+            let text = convoy_in(&project, &fetch);
+            let weights = record["weights_sha256"].as_str().unwrap();
+            assert!(text.contains(weights), "{text}");
+        }
+    }
+
     fn assert_paused_run_continues(&self) {
         let Some(variables) = self.variables() else {
             return;
         };
         let stored = self.release.unpack();
         let project = stored.path().join(self.name);
-        let resume = format!(
-            "run train.toml --workers 1 --resume={}-2 --summary summary.json",
-            self.name
-        );
-        stdout(convoy_command(&project, &resume).envs(variables));
+        stdout(self.resume_command(&project).envs(variables));
         let finished = self.finished_summary(stored.path());
         let run = ContinuedRun {
             project: &project,
@@ -213,15 +294,37 @@ fn long_released_paused_script_with_sync_batch_norm_ends_as_the_finished_one() {
 }
 
 #[test]
-#[ignore = "needs more packages"]
-fn long_released_paused_lightning_script_ends_as_the_finished_one() {
-    LIGHTNING.assert_paused_run_continues();
+#[ignore = "starts PyTorch"]
+fn long_last_paused_scripts_of_edition_1_end_as_the_finished_ones() {
+    LAST_PLAIN_SCRIPT.assert_paused_run_continues();
+    LAST_RANKS.assert_paused_run_continues();
+}
+
+#[test]
+#[ignore = "starts PyTorch"]
+fn long_last_paused_streamed_script_ends_as_the_finished_one() {
+    STREAMED.assert_paused_run_continues();
 }
 
 #[test]
 #[ignore = "needs more packages"]
-fn long_released_paused_hugging_face_script_ends_as_the_finished_one() {
-    HUGGING_FACE.assert_paused_run_continues();
+fn long_last_paused_lightning_scripts_end_as_the_finished_ones() {
+    LIGHTNING_LOSS.assert_paused_run_continues();
+    LIGHTNING_STEP.assert_paused_run_continues();
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_last_paused_hugging_face_scripts_end_as_the_finished_ones() {
+    HUGGING_FACE_LOSS.assert_paused_run_continues();
+    HUGGING_FACE_STEP.assert_paused_run_continues();
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_imitated_trainers_of_edition_1_are_refused_with_the_reason_and_keep_their_weights() {
+    IMITATED_LIGHTNING.assert_paused_run_is_refused_and_keeps_its_weights("has BatchNorm");
+    IMITATED_HUGGING_FACE.assert_paused_run_is_refused_and_keeps_its_weights("a per-token loss");
 }
 
 #[test]

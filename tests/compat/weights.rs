@@ -15,7 +15,10 @@ use harness::{Run, TestBench, TestFolder};
 use crate::buckets::{STREAMED_SPEC, upload};
 use crate::programs::{CURRENT, RELEASED, libtorch_variable};
 use crate::release::{Release, read_json, repository, stdout};
-use crate::scripts::{HUGGING_FACE, LIGHTNING, RANKS, SYNC_BATCH_NORM, StoredScript};
+use crate::scripts::{
+    HUGGING_FACE_LOSS, HUGGING_FACE_STEP, LIGHTNING_LOSS, LIGHTNING_STEP, RANKS, SYNC_BATCH_NORM,
+    StoredScript,
+};
 
 type Variables = BTreeMap<String, OsString>;
 
@@ -94,9 +97,6 @@ fn long_built_in_tasks_end_with_the_released_weights() {
     ] {
         let project = TestBench::new();
         let spec = project.built_in_spec(task, [16, 24], 2);
-        // Today's `convoy new` wrote the spec, with a key that the release rejects.
-        let text = fs::read_to_string(&spec).unwrap();
-        fs::write(&spec, text.replace("learn_timeouts = true", "")).unwrap();
         let script = format!(
             "convoy run {} --workers 2",
             spec.file_name().unwrap().display()
@@ -202,8 +202,14 @@ fn long_scripts_with_ranks_end_with_the_released_weights() {
 #[test]
 #[ignore = "builds the last release"]
 fn long_trainer_scripts_end_with_the_released_weights() {
-    assert_stored_script_ends_with_the_released_weights(&LIGHTNING);
-    assert_stored_script_ends_with_the_released_weights(&HUGGING_FACE);
+    for script in [
+        LIGHTNING_LOSS,
+        LIGHTNING_STEP,
+        HUGGING_FACE_LOSS,
+        HUGGING_FACE_STEP,
+    ] {
+        assert_stored_script_ends_with_the_released_weights(&script);
+    }
 }
 
 /// The commands of an example's README up to its training, with every run shortened to one epoch.
