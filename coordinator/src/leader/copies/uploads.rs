@@ -205,7 +205,7 @@ impl BucketState {
             newest,
             missing_steps: Vec::from_iter(steps.filter(|step| !self.uploaded.contains_key(step))),
         };
-        (!note.missing_steps.contains(&newest.step)).then(|| note.to_string())
+        (!note.missing_steps.contains(&newest.step.0)).then(|| note.to_string())
     }
 
     /// The checkpoints to upload, most urgent first. A saved step always comes first. While the
