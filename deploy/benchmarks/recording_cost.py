@@ -22,9 +22,9 @@ def thread_seconds(run: "subprocess.Popen[bytes]") -> dict[str, float]:
         time.sleep(0.25)
         for thread in Path("/proc").glob("[0-9]*/task/*"):
             with contextlib.suppress(OSError):
-                # The thread "losses" records the losses, and "replica" trains. The first field of
+                # The thread "losses" records the losses, and "training" trains. The first field of
                 # schedstat is a thread's CPU time in nanoseconds.
-                if (name := (thread / "comm").read_text().strip()) in ("losses", "replica"):
+                if (name := (thread / "comm").read_text().strip()) in ("losses", "training"):
                     seconds[name] = max(
                         seconds.get(name, 0.0),
                         int((thread / "schedstat").read_text().split()[0]) / 1e9,
@@ -59,7 +59,7 @@ def measure(spec: Path, flags: list[str], records: bool) -> tuple[float, float]:
         )
         return (
             json.loads(Path(folder, "summary.json").read_text())["images_per_second"],
-            seconds["losses"] / seconds["replica"],
+            seconds["losses"] / seconds["training"],
         )
 
 

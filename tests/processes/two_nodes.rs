@@ -46,7 +46,7 @@ fn worker_that_hangs_mid_step_is_terminated_and_the_others_continue() {
     let mut holder = ThreadFreezer::start();
     let training = start();
     let workers = training.worker_processes();
-    if !holder.freeze(workers[1].pid, "replica") {
+    if !holder.freeze(workers[1].pid, "training") {
         return;
     }
     training.wait_until("it to be given up on", |_| {

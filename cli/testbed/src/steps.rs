@@ -15,7 +15,7 @@ use crate::timeline::{StepCompletion, UnixMicros};
 
 /// The log filter that enables step logging in workers.
 pub(crate) const LOG_FILTER: &str = "info,convoy::step=trace";
-/// The message before a step's fields; see `worker/runtime/src/replica/training.rs`.
+/// The message before a step's fields; see `worker/runtime/src/training_thread/training.rs`.
 const LOG_MESSAGE: &str = "step completed ";
 
 /// How a process writes its steps.

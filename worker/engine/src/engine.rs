@@ -46,10 +46,10 @@ pub trait EngineLoader: Send + Sync {
         files: &Files,
     ) -> Result<(Box<dyn Engine>, JobDescription), EngineError>;
 
-    /// Runs `replica`, which loads and uses the engine, on a thread that suits the engine, and
+    /// Runs `training`, which loads and uses the engine, on a thread that suits the engine, and
     /// waits for it.
-    fn run(&self, replica: Box<dyn FnOnce() + Send>) {
-        replica();
+    fn run(&self, training: Box<dyn FnOnce() + Send>) {
+        training();
     }
 
     /// The stack traces of this worker and its other processes, most relevant first. `activity` is

@@ -81,11 +81,11 @@ impl EngineLoader for ScriptLoader {
         Ok((Box::new(engine), description))
     }
 
-    /// Runs `replica` on Python's main thread, and blocks until it has finished.
-    fn run(&self, replica: Box<dyn FnOnce() + Send>) {
+    /// Runs `training` on Python's main thread, and blocks until it has finished.
+    fn run(&self, training: Box<dyn FnOnce() + Send>) {
         let (running, ended) = mpsc::channel::<()>();
         let task = move || {
-            replica();
+            training();
             drop(running);
         };
         if self.main_thread.send(Box::new(task)).is_ok() {

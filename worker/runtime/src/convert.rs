@@ -1,4 +1,4 @@
-//! Converts between protobuf messages and the types of the replica (the worker's training thread).
+//! Converts between protobuf messages and the types of the training thread.
 //! Membership messages are converted in `convoy-session`.
 
 mod numerics;
@@ -15,7 +15,7 @@ use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report as WireReport;
 use convoy_wire as common_wire;
 
-use crate::replica::{Checkpoint, EvaluationReport, Writers, WrittenSlice};
+use crate::training_thread::{Checkpoint, EvaluationReport, Writers, WrittenSlice};
 
 pub(crate) use numerics::{fingerprint, loaded, shard_digest, state_digest};
 pub(crate) use progress::{

@@ -2,8 +2,8 @@
 //! computation itself is left to an *engine*, which the caller supplies.
 //!
 //! `session` talks to the coordinator, the pure `convoy_membership` crate decides which group of
-//! workers to join, and `replica` trains on its own thread. **Absent:** this crate does not depend
-//! on libtorch or Python.
+//! workers to join, and `training_thread` trains on its own thread. **Absent:** this crate does not
+//! depend on libtorch or Python.
 
 mod arguments;
 mod convert;
@@ -16,8 +16,8 @@ mod node_hints;
 mod out_of_memory;
 mod relay_port;
 mod replay_server;
-mod replica;
 mod session;
+mod training_thread;
 pub mod watchdog;
 mod write_retry;
 
@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 pub use arguments::{WorkerArguments, read_spec};
 pub use failure::{catch_failure, diagnose_error, exit_code, report_failure};
 pub use replay_server::{ReplayArguments, serve_replay};
-pub use replica::gpu_timeouts;
+pub use training_thread::gpu_timeouts;
 
 /// The build version, which is exchanged when a session opens.
 pub const BUILD: &str = env!("CARGO_PKG_VERSION");

@@ -18,8 +18,8 @@ use convoy_data::stream::WaitCheck;
 use convoy_engine::EngineLoader;
 use convoy_replay::protocol::{Reply, Request};
 
-use crate::replica::replay::Replay;
 use crate::session::loading::open_files;
+use crate::training_thread::replay::Replay;
 use crate::{diagnose_error, json_lines, read_spec};
 use hangs::{HangWatch, Task};
 

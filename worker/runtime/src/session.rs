@@ -1,5 +1,5 @@
 //! The worker's main loop. It receives the coordinator's directives, feeds them to the membership
-//! state machine, has the replica (the training thread) carry out the results, and sends reports
+//! state machine, has the training thread carry out the results, and sends reports
 //! back.
 
 pub(crate) mod failures;
@@ -38,7 +38,9 @@ use crate::BUILD;
 use crate::arguments::WorkerConfig;
 use crate::convert;
 use crate::relay_port::RelayPort;
-use crate::replica::{Checkpoint, Event, Liveness, Progress, Replica, ReplicaOutputs};
+use crate::training_thread::{
+    Checkpoint, Event, Liveness, Progress, TrainingOutputs, TrainingThread,
+};
 use crate::write_retry::WriteErrors;
 use groups::GroupHandle;
 use last_save::LastSave;
@@ -95,10 +97,10 @@ pub(crate) async fn run(
     let membership = Membership::new(args.me.clone());
     let checkpoint_root = args.spec.checkpoints.folder.clone();
     let elastic = args.spec.elastic.clone();
-    let (replica, outputs) =
-        Replica::start(args.spec, files, args.me, listener, Arc::clone(&loader))
+    let (training_thread, outputs) =
+        TrainingThread::start(args.spec, files, args.me, listener, Arc::clone(&loader))
             .context("cannot start the training thread")?;
-    let ReplicaOutputs {
+    let TrainingOutputs {
         events,
         progress,
         liveness,
@@ -106,7 +108,7 @@ pub(crate) async fn run(
     } = outputs;
     let mut worker = Worker {
         membership,
-        replica,
+        training_thread,
         ring_keys,
         progress,
         liveness,
@@ -177,11 +179,11 @@ async fn first_session(link: &mut Link<WorkerSide>) -> anyhow::Result<Reporter<W
 /// The state of the main loop.
 struct Worker<'a> {
     membership: Membership,
-    replica: Replica,
+    training_thread: TrainingThread,
     ring_keys: RingKeys,
-    /// Written by the replica at every step.
+    /// Written by the training thread at every step.
     progress: watch::Receiver<Progress>,
-    /// Written by the replica, also between steps.
+    /// Written by the training thread, also between steps.
     liveness: Arc<Liveness>,
     elastic: ElasticSpec,
     write_errors: WriteErrors,
@@ -220,7 +222,7 @@ impl Worker<'_> {
             let flow = tokio::select! {
                 event = link.next() => self.on_link_event(event).await?,
                 event = events.recv() => match event {
-                    Some(event) => self.on_replica_event(event).await,
+                    Some(event) => self.on_training_event(event).await,
                     None => {
                         let bug = Diagnostic::bug("the training thread exited unexpectedly");
                         ControlFlow::Break(ExitReason::Failed(bug))
@@ -276,7 +278,7 @@ impl Worker<'_> {
                 }
                 // Resend the progress: a new leader knows only a stale step, and the next step may
                 // take long.
-                // `total_steps` is 0 until the replica has published any progress.
+                // `total_steps` is 0 until the training thread has published any progress.
                 if self.progress.borrow().total_steps > 0 {
                     self.progress.mark_changed();
                     self.report_progress().await;
@@ -304,12 +306,12 @@ impl Worker<'_> {
             Instruction::DeleteCheckpoint(checkpoint) => self.delete_checkpoint(checkpoint).await,
             Instruction::SaveState(checkpoint) => self.start_last_save(checkpoint),
             Instruction::ReportStacks => self.read_stacks(),
-            Instruction::RecordProfile(request) => self.replica.record_profile(request),
+            Instruction::RecordProfile(request) => self.training_thread.record_profile(request),
         }
         ControlFlow::Continue(())
     }
 
-    async fn on_replica_event(&mut self, event: Event) -> ControlFlow<ExitReason> {
+    async fn on_training_event(&mut self, event: Event) -> ControlFlow<ExitReason> {
         match event {
             Event::Loaded { dataset, numerics } => {
                 let dataset = convert::fingerprint(&dataset);
@@ -332,16 +334,16 @@ impl Worker<'_> {
         ControlFlow::Continue(())
     }
 
-    /// Whether the replica has made no progress for its timeout, without waiting for other workers
-    /// or a disk.
+    /// Whether the training thread has made no progress for its timeout, without waiting for other
+    /// workers or a disk.
     fn is_hung(&self) -> bool {
         let sample = self.liveness.sample();
         let is_busy = sample.is_some_and(|now| !now.waits_for_others && !now.waits_for_disk);
         is_busy && convoy_step::pauses::is_overdue(&self.elastic)
     }
 
-    /// Reports a failure, if any, closes the session and then stops the replica. In this order, the
-    /// coordinator learns the reason without waiting for the replica to stop.
+    /// Reports a failure, if any, closes the session and then stops the training thread. In this
+    /// order, the coordinator learns the reason without waiting for the training thread to stop.
     async fn finish(
         mut self,
         exit_reason: ExitReason,
@@ -362,7 +364,7 @@ impl Worker<'_> {
             );
             convoy_process::force_exit();
         }
-        self.replica.shut_down();
+        self.training_thread.shut_down();
         match exit_reason {
             ExitReason::Finished { reason } => {
                 tracing::info!(reason, "finished");

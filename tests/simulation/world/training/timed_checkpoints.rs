@@ -1,6 +1,6 @@
 //! Checkpoints by time (`checkpoints.every_minutes`). The timer is a model of the one in
-//! `worker/runtime/src/replica/checkpoint_timer.rs`. What follows from the members' vote is decided
-//! by production code: the agenda, and then the coordinators.
+//! `worker/runtime/src/training_thread/checkpoint_timer.rs`. What follows from the members' vote is
+//! decided by production code: the agenda, and then the coordinators.
 //!
 //! These promises are checked:
 //!

@@ -8,7 +8,7 @@ use convoy_engine::numerics::NumericsClass;
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report;
 
-use crate::replica::{ShardDigestReport, StateDigestReport};
+use crate::training_thread::{ShardDigestReport, StateDigestReport};
 
 pub(crate) fn loaded(dataset: v1::DatasetFingerprint, numerics: NumericsClass) -> Report {
     Report::Loaded(v1::Loaded {

@@ -11,7 +11,7 @@ use convoy_replay::diagnosis::Diagnosis;
 use convoy_step::times::StepTimes;
 use convoy_wire as common_wire;
 
-use crate::replica::{Extremes, LivenessSample, Progress};
+use crate::training_thread::{Extremes, LivenessSample, Progress};
 
 pub(crate) fn liveness(sample: LivenessSample, is_ring_encrypted: bool) -> WireReport {
     WireReport::Pulse(v1::Pulse {

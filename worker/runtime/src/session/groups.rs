@@ -6,7 +6,7 @@ use convoy_common::ids::{Attempt, Generation, Rank};
 use convoy_membership::MemberList;
 
 use super::Worker;
-use crate::replica::{Command, GroupSpec, SwitchPlan};
+use crate::training_thread::{Command, GroupSpec, SwitchPlan};
 
 /// This worker's membership in one group.
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl GroupHandle {
 impl Worker<'_> {
     pub(super) fn build_group(&mut self, group: GroupSpec) {
         self.set_current_group(GroupHandle::new(&group.members, Some(group.own_index)));
-        self.replica.send(Command::Join {
+        self.training_thread.send(Command::Join {
             group: Box::new(group),
             abort: self.current_group.abort.clone(),
         });
@@ -41,15 +41,15 @@ impl Worker<'_> {
     pub(super) fn build_next_group(&mut self, plan: SwitchPlan) {
         self.next_group.abort.abort("replaced by a newer group");
         self.next_group = GroupHandle::new(&plan.next.members, plan.own_index);
-        self.replica
+        self.training_thread
             .prepare_next(plan, self.next_group.abort.clone());
     }
 
-    /// Makes the replica wait in the next group until the training workers switch to it.
+    /// Makes the training thread wait in the next group until the training workers switch to it.
     pub(super) fn enter_next_group(&self, attempt: Attempt, generation: Generation) {
         tracing::info!(%generation, %attempt, "waiting to join the running workers");
-        self.replica.arm_switch(attempt, generation);
-        self.replica.send(Command::Follow {
+        self.training_thread.arm_switch(attempt, generation);
+        self.training_thread.send(Command::Follow {
             attempt,
             generation,
         });
@@ -67,7 +67,7 @@ impl Worker<'_> {
         self.current_group = group;
     }
 
-    /// Aborts whatever the replica is doing or waiting for in either group.
+    /// Aborts whatever the training thread is doing or waiting for in either group.
     pub(super) fn leave_groups(&self, reason: &str) {
         self.current_group.abort.abort(reason);
         self.next_group.abort.abort(reason);

@@ -11,7 +11,7 @@ use convoy_common::ids::StepIndex;
 
 use super::{ExitReason, Worker};
 use crate::convert;
-use crate::replica::Command;
+use crate::training_thread::Command;
 
 /// How long the training thread has to leave its step by itself, before it is interrupted.
 const INTERRUPT_AFTER: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Default)]
 pub(super) struct LastSave {
     stage: Stage,
-    /// Set by [`crate::replica::Event::AwaitsSave`].
+    /// Set by [`crate::training_thread::Event::AwaitsSave`].
     expects_failure: bool,
     /// The reported failure with which the worker exits.
     failure: Option<ExitReason>,
@@ -103,7 +103,8 @@ impl Worker<'_> {
         // The wait for the disk ends when the worker exits, which leaves its groups again.
         let abort = AbortHandle::new();
         self.current_group.abort = abort.clone();
-        self.replica.send(Command::SaveState { checkpoint, abort });
+        self.training_thread
+            .send(Command::SaveState { checkpoint, abort });
     }
 
     pub(super) async fn report_saved_step(&mut self, step: Option<StepIndex>) {

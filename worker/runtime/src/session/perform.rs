@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::{ExitReason, Worker, WrittenManifest};
 use crate::convert;
-use crate::replica::{Checkpoint, Command, GroupSpec, SwitchPlan};
+use crate::training_thread::{Checkpoint, Command, GroupSpec, SwitchPlan};
 
 impl Worker<'_> {
     /// Feeds `input` to the membership state machine and performs its outputs.
@@ -35,7 +35,7 @@ impl Worker<'_> {
             // The ignored input is usually the failure of a group that was already ordered to stop.
             Output::Ignored { description } => tracing::info!(what = description, "ignored"),
             Output::LeaveCollective { reason } => self.leave_groups(&reason),
-            Output::QueryState { attempt } => self.replica.send(Command::Stop { attempt }),
+            Output::QueryState { attempt } => self.training_thread.send(Command::Stop { attempt }),
             Output::BuildCollective {
                 attempt,
                 members,
@@ -52,7 +52,7 @@ impl Worker<'_> {
             Output::StartTraining {
                 attempt,
                 generation,
-            } => self.replica.send(Command::Train {
+            } => self.training_thread.send(Command::Train {
                 attempt,
                 generation,
             }),
@@ -70,7 +70,7 @@ impl Worker<'_> {
             Output::ArmSwitch {
                 attempt,
                 generation,
-            } => self.replica.arm_switch(attempt, generation),
+            } => self.training_thread.arm_switch(attempt, generation),
             Output::EnterNext {
                 attempt,
                 generation,

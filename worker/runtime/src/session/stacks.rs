@@ -8,7 +8,7 @@ use convoy_common::stacks::ProcessStack;
 use convoy_proto::v1::worker_report::Report;
 
 use super::Worker;
-use crate::replica::LivenessSample;
+use crate::training_thread::LivenessSample;
 
 impl Worker<'_> {
     /// Starts reading the stacks on another thread. If a read is already in progress, its result

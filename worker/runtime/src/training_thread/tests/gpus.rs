@@ -1,4 +1,4 @@
-//! Replica tests in which every worker trains on a GPU and reduces through NCCL.
+//! Tests in which every worker trains on a GPU and reduces through NCCL.
 
 use convoy_common::ids::{Generation, Rank};
 use convoy_common::spec::{Freeze, Reproducibility};

@@ -7,19 +7,19 @@ use convoy_membership::{Input, Member, MemberList, NextGroup};
 
 use super::shortcuts::narrow_plan;
 use super::{DATA_SHARDS, Job, Worker};
-use crate::replica::{Command, Event, SwitchPlan};
+use crate::training_thread::{Command, Event, SwitchPlan};
 
 /// The attempt and generation of a next group.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica::tests) struct PlannedGroup {
-    pub(in crate::replica::tests) attempt: Attempt,
-    pub(in crate::replica::tests) generation: Generation,
+pub(in crate::training_thread::tests) struct PlannedGroup {
+    pub(in crate::training_thread::tests) attempt: Attempt,
+    pub(in crate::training_thread::tests) generation: Generation,
 }
 
 impl Job {
     /// Asks the `notified` workers to build a next group of `members`, in rank order. Both are
     /// indexes into `workers`.
-    pub(in crate::replica::tests) fn prepare_next(
+    pub(in crate::training_thread::tests) fn prepare_next(
         &mut self,
         workers: &mut [Worker],
         members: &[usize],
@@ -43,7 +43,7 @@ impl Job {
     }
 
     /// Asks all workers to build the next group, and waits until they have.
-    pub(in crate::replica::tests) fn plan(
+    pub(in crate::training_thread::tests) fn plan(
         &mut self,
         workers: &mut [Worker],
         members: &[usize],
@@ -56,7 +56,7 @@ impl Job {
         planned
     }
 
-    pub(in crate::replica::tests) fn record_switch(&mut self, planned: PlannedGroup) {
+    pub(in crate::training_thread::tests) fn record_switch(&mut self, planned: PlannedGroup) {
         self.generation = planned.generation.0;
     }
 }
@@ -90,7 +90,7 @@ impl Worker {
     fn prepare_next(&mut self, plan: SwitchPlan) {
         self.is_joiner = !self.has_group();
         let abort = self.new_abort();
-        self.replica.prepare_next(plan, abort);
+        self.training_thread.prepare_next(plan, abort);
     }
 
     fn wait_for_next(&mut self, attempt: Attempt) {
@@ -101,14 +101,14 @@ impl Worker {
     }
 
     /// Notifies the worker that the next group is committed.
-    pub(in crate::replica::tests) fn arm_switch(&self, planned: PlannedGroup) {
+    pub(in crate::training_thread::tests) fn arm_switch(&self, planned: PlannedGroup) {
         let PlannedGroup {
             attempt,
             generation,
         } = planned;
-        self.replica.arm_switch(attempt, generation);
+        self.training_thread.arm_switch(attempt, generation);
         if self.is_joiner {
-            self.replica.send(Command::Follow {
+            self.training_thread.send(Command::Follow {
                 attempt,
                 generation,
             });
@@ -116,7 +116,10 @@ impl Worker {
     }
 
     /// Waits until the group switches without this worker. Returns the worker's position.
-    pub(in crate::replica::tests) fn wait_until_left(&mut self, planned: PlannedGroup) -> Position {
+    pub(in crate::training_thread::tests) fn wait_until_left(
+        &mut self,
+        planned: PlannedGroup,
+    ) -> Position {
         let event = self.next_event();
         let Event::Membership(Input::Left {
             attempt,

@@ -1,4 +1,4 @@
-//! The loop of a worker's training thread (the *replica*): steps and checkpoints. See `evaluation`
+//! The loop of a worker's training thread: steps and checkpoints. See `evaluation`
 //! for the end of an epoch, `group` for joining a group of workers and `generations` for switching
 //! between groups. A switch is *armed* once the coordinator has committed the next group.
 //!
@@ -43,7 +43,7 @@ use super::stopwatch::Stopwatch;
 use super::work::work_kind;
 use super::{Event, EventSender};
 
-/// The replica thread's state: the loaded job and its current group.
+/// The training thread's state: the loaded job and its current group.
 pub(super) struct Training {
     pub(super) loaded: LoadedJob,
     /// Builds groups, and holds the next one until the switch.
@@ -52,7 +52,7 @@ pub(super) struct Training {
     pub(super) agenda: Agenda,
     /// The cached digest of the current state.
     pub(super) digest: Option<StateDigest>,
-    /// The connected group, while the replica is not training.
+    /// The connected group, while the training thread is not training.
     pub(super) group: Option<JoinedGroup>,
     pub(super) last_group: Option<LastGroup>,
     /// Whether an error of this worker has ended its training.

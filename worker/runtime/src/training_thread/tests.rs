@@ -1,4 +1,4 @@
-//! Runs real replicas (training threads) over real rings, with the test acting as coordinator.
+//! Runs real training threads over real rings, with the test acting as coordinator.
 //! Whatever failures occur, a job must end with bit-identical results.
 
 mod gpus;

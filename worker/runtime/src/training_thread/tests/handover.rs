@@ -30,8 +30,8 @@ use convoy_step::report::EvaluationCounts;
 use convoy_torch::DeviceType;
 use convoy_training::{LossFunction, Trainer, TrainerSpec, TrainingError, layout};
 
-use crate::replica::epoch_end::{EpochEnd, EpochSkips};
-use crate::replica::handover::{Handover, HandoverError, History, StateInfo, hand_over};
+use crate::training_thread::epoch_end::{EpochEnd, EpochSkips};
+use crate::training_thread::handover::{Handover, HandoverError, History, StateInfo, hand_over};
 
 const SEED: u64 = 31;
 const CLASSES: u32 = 4;

@@ -15,9 +15,11 @@ use convoy_step::report::EvaluationCounts;
 use convoy_step::state::{Accounting, StateCounts};
 use prost::Message;
 
-use crate::replica::epoch_end::{EpochEnd, EpochSkips};
-use crate::replica::handover::message::{self, MAX_METADATA_BYTES, broadcast, decode, encode};
-use crate::replica::handover::{Handover, HandoverError, History, Metadata, StateInfo};
+use crate::training_thread::epoch_end::{EpochEnd, EpochSkips};
+use crate::training_thread::handover::message::{
+    self, MAX_METADATA_BYTES, broadcast, decode, encode,
+};
+use crate::training_thread::handover::{Handover, HandoverError, History, Metadata, StateInfo};
 
 fn time_account() -> TimeAccount {
     let mut account = TimeAccount::starting_at(14);

@@ -1,5 +1,5 @@
-//! The *replica*: the worker thread that owns the model. It receives commands from the *session*
-//! (the task that talks to the coordinator), trains, and sends back events.
+//! The *training thread*: the worker thread that owns the model. It receives commands from the
+//! *session* (the task that talks to the coordinator), trains, and sends back events.
 //!
 //! A *group* is the workers that train together, and each new group of a job is a numbered
 //! *generation*. An *attempt* is one try to form a group.
@@ -97,7 +97,7 @@ const MAX_EVENTS: usize = 64;
 /// An NCCL abort takes under a second, if it completes at all.
 const GPU_ABORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A command for the replica thread.
+/// A command for the training thread.
 #[derive(Debug)]
 pub(crate) enum Command {
     /// Leave the current group, if any, and report the position and state digest.
@@ -124,7 +124,7 @@ pub(crate) enum Command {
     },
 }
 
-/// An event from the replica thread.
+/// An event from the training thread.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// Data and model are loaded. Sent once, before any other event.
@@ -200,7 +200,7 @@ pub(crate) struct WrittenSlice {
 }
 
 /// The handle to the thread.
-pub(crate) struct Replica {
+pub(crate) struct TrainingThread {
     commands: mpsc::Sender<Command>,
     thread: Option<JoinHandle<()>>,
     builder: Arc<GroupBuilder>,
@@ -209,7 +209,7 @@ pub(crate) struct Replica {
 }
 
 /// What the thread sends and publishes.
-pub(crate) struct ReplicaOutputs {
+pub(crate) struct TrainingOutputs {
     pub(crate) events: mpsc::Receiver<Event>,
     /// The latest progress, updated after every step.
     pub(crate) progress: watch::Receiver<Progress>,
@@ -219,7 +219,7 @@ pub(crate) struct ReplicaOutputs {
     pub(crate) write_errors: WriteErrors,
 }
 
-impl Replica {
+impl TrainingThread {
     /// Starts the thread, which loads the data and builds the model before it takes its first
     /// command.
     ///
@@ -231,7 +231,7 @@ impl Replica {
         me: WorkerRef,
         listener: RingListener,
         loader: Arc<dyn EngineLoader>,
-    ) -> std::io::Result<(Self, ReplicaOutputs)> {
+    ) -> std::io::Result<(Self, TrainingOutputs)> {
         let (commands, command_receiver) = mpsc::channel(MAX_COMMANDS);
         let (event_sender, events) = mpsc::channel(MAX_EVENTS);
         let (progress_sender, progress) = watch::channel(Progress::default());
@@ -250,7 +250,7 @@ impl Replica {
         let liveness = Arc::new(Liveness::new(files.is_streamed()));
         let sender = EventSender::new(EventQueue::new(event_sender), progress_sender);
         let write_errors = sender.events().write_errors;
-        let replica = Self {
+        let training_thread = Self {
             commands,
             thread: None,
             builder: Arc::new(GroupBuilder::new(listener, folder_detector, gpus)),
@@ -258,10 +258,11 @@ impl Replica {
             profile_requests: ProfileRequests::default(),
         };
         if loader.is_on_gpu() {
-            assertions::watch(replica.events.clone());
+            assertions::watch(training_thread.events.clone());
         }
-        let (builder, thread_liveness) = (Arc::clone(&replica.builder), Arc::clone(&liveness));
-        let requests = replica.profile_requests.clone();
+        let (builder, thread_liveness) =
+            (Arc::clone(&training_thread.builder), Arc::clone(&liveness));
+        let requests = training_thread.profile_requests.clone();
         let profiler = Profiler::new(requests, Arc::clone(&loader), Arc::clone(&liveness));
         let runner = Arc::clone(&loader);
         let body = move || {
@@ -277,18 +278,24 @@ impl Replica {
             });
         };
         let thread = std::thread::Builder::new()
-            .name("replica".to_owned())
+            .name("training".to_owned())
             // The loader chooses where `body` runs: a script's loader moves it to Python's main
             // thread.
             .spawn(move || runner.run(Box::new(body)))?;
         let thread = Some(thread);
-        let outputs = ReplicaOutputs {
+        let outputs = TrainingOutputs {
             events,
             progress,
             liveness,
             write_errors,
         };
-        Ok((Self { thread, ..replica }, outputs))
+        Ok((
+            Self {
+                thread,
+                ..training_thread
+            },
+            outputs,
+        ))
     }
 
     /// Queues a command. If the thread has exited, it has already reported why in an event.

@@ -5,11 +5,11 @@ use convoy_common::topology::{MIN_WORLD_FOR_SHORTCUTS, neighbourhood};
 use convoy_membership::{MemberList, StateSource};
 
 use super::{Job, Worker};
-use crate::replica::{GroupSpec, SwitchPlan};
+use crate::training_thread::{GroupSpec, SwitchPlan};
 
 impl Job {
     /// Starts a worker that doesn't see the job's checkpoint folder.
-    pub(in crate::replica::tests) fn worker_with_own_folder(&mut self, id: u32) -> Worker {
+    pub(in crate::training_thread::tests) fn worker_with_own_folder(&mut self, id: u32) -> Worker {
         let spec = self
             .spec
             .to_json()

@@ -10,7 +10,10 @@ use super::Job;
 
 impl Job {
     /// Loads the job with `change` applied to a copy of its spec.
-    pub(in crate::replica::tests) fn load(&self, change: impl FnOnce(&mut JobSpec)) -> GraphEngine {
+    pub(in crate::training_thread::tests) fn load(
+        &self,
+        change: impl FnOnce(&mut JobSpec),
+    ) -> GraphEngine {
         let mut spec = self.spec.clone();
         change(&mut spec);
         GraphEngine::load(Arc::new(spec), &Files::default(), self.device_type).unwrap()

@@ -6,7 +6,7 @@ use convoy_membership::Input;
 
 use super::job::{Job, JobResult, PlannedGroup, STEPS_PER_EPOCH, Worker};
 use super::{EARLY_STEP, baseline};
-use crate::replica::Event;
+use crate::training_thread::Event;
 
 /// Connects a group of `workers` and starts `joiners` more. Then builds a next group of `members`,
 /// which are indexes into all of them, in rank order.

@@ -1,5 +1,5 @@
-//! The harness for replica tests: [`Job`] plays the coordinator, and [`Worker`] drives a real
-//! replica thread as its session would.
+//! The harness for these tests: [`Job`] plays the coordinator, and [`Worker`] drives a real
+//! training thread as its session would.
 
 mod loading;
 mod shortcuts;
@@ -28,9 +28,9 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 
-use crate::replica::{
-    Checkpoint, Command, Event, GroupSpec, Liveness, LivenessSample, Progress, Replica,
-    ReplicaOutputs, ShardDigestReport, StateDigestReport, WrittenSlice,
+use crate::training_thread::{
+    Checkpoint, Command, Event, GroupSpec, Liveness, LivenessSample, Progress, ShardDigestReport,
+    StateDigestReport, TrainingOutputs, TrainingThread, WrittenSlice,
 };
 
 pub(super) const EPOCHS: u32 = 12;
@@ -162,7 +162,7 @@ impl Job {
         };
         let listener = RingListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
         let address = listener.local_addr();
-        let (replica, outputs) = Replica::start(
+        let (training_thread, outputs) = TrainingThread::start(
             self.spec.clone(),
             Default::default(),
             me.clone(),
@@ -170,7 +170,7 @@ impl Job {
             Arc::new(convoy_graph::GraphLoader(self.device_type)),
         )
         .unwrap();
-        let ReplicaOutputs {
+        let TrainingOutputs {
             events,
             progress,
             liveness,
@@ -179,7 +179,7 @@ impl Job {
         Worker {
             me,
             address,
-            replica,
+            training_thread,
             events,
             progress,
             liveness,
@@ -202,7 +202,7 @@ impl Job {
         let attempt = self.attempt();
         for worker in workers.iter_mut() {
             worker.abort(&format!("attempt {attempt} begins"));
-            worker.replica.send(Command::Stop { attempt });
+            worker.training_thread.send(Command::Stop { attempt });
         }
         workers
             .iter_mut()
@@ -335,7 +335,7 @@ impl Job {
     pub(super) fn start_training(&mut self, workers: &mut [Worker]) {
         self.generation += 1;
         for worker in workers {
-            worker.replica.send(Command::Train {
+            worker.training_thread.send(Command::Train {
                 attempt: self.attempt(),
                 generation: Generation(self.generation),
             });
@@ -419,11 +419,11 @@ pub(super) fn join_all(workers: &mut [Worker], groups: Vec<GroupSpec>) -> StateD
     digests[0]
 }
 
-/// A replica and the events received from it.
+/// A training thread and the events received from it.
 pub(super) struct Worker {
     me: WorkerRef,
     address: SocketAddr,
-    replica: Replica,
+    training_thread: TrainingThread,
     events: mpsc::Receiver<Event>,
     progress: watch::Receiver<Progress>,
     liveness: Arc<Liveness>,
@@ -444,7 +444,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Waits until the replica blocks on the other members of the planned group.
+    /// Waits until the training thread blocks on the other members of the planned group.
     pub(super) fn wait_until_blocked(&self, planned: PlannedGroup) -> LivenessSample {
         let started_at = Instant::now();
         loop {
@@ -532,7 +532,7 @@ impl Worker {
 
     pub(super) fn join(&mut self, group: GroupSpec) {
         let abort = self.new_abort();
-        self.replica.send(Command::Join {
+        self.training_thread.send(Command::Join {
             group: Box::new(group),
             abort,
         });
@@ -588,6 +588,6 @@ impl Worker {
     pub(super) fn kill(mut self) {
         self.abort("killed");
         drop(self.events);
-        self.replica.shut_down();
+        self.training_thread.shut_down();
     }
 }
