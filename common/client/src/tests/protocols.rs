@@ -61,7 +61,7 @@ async fn client_and_agent_pass_over_earlier_coordinators() {
     let current = FakeCoordinator::leader().await;
     let list = || endpoints([&first, &second, &current.address]);
     let jobs = JobsClient::connect(&list(), DEADLINE).await.unwrap();
-    jobs.submit("{}".to_owned(), 1).await.unwrap();
+    jobs.submit("job-1".to_owned(), 1).await.unwrap();
 
     let mut link = Link::<AgentSide>::start(list(), hello(), DEADLINE);
     let opened = timeout(DEADLINE, link.next()).await.unwrap();

@@ -20,7 +20,7 @@ use crate::leader::{Activity, LiveRequest, WorkerDirective, WorkerReport};
 const STEP_TIMEOUT_MS: u64 = 300_000;
 const LOCATION: &str = "train.py, line 7, in loss";
 
-/// A job whose workers report stacks.
+/// A job whose workers report stacks, and have no state to save.
 struct Hanging {
     fixture: Fixture<InMemoryLog>,
     /// What the workers keep reporting; `None` while they load.
@@ -58,6 +58,10 @@ impl Hanging {
 
     fn answer(&mut self, index: u32) {
         let directives = self.fixture.take_directives(index);
+        let is_save = |directive: &_| matches!(directive, WorkerDirective::SaveState { .. });
+        if directives.iter().any(is_save) {
+            self.fixture.report(index, WorkerReport::StateSaved(None));
+        }
         let is_request = |directive| matches!(directive, WorkerDirective::ReportStacks);
         if directives.into_iter().any(is_request) {
             let stack = ProcessStack {

@@ -51,7 +51,8 @@ fn first_request_to_a_new_or_upgraded_cluster_finds_the_newest_version() {
             .events()
             .after(0)
             .position(|(_, event)| event.text().contains(id.as_str()));
-        assert!(upgrade.unwrap() < submission.unwrap());
+        // A new cluster has no event of its upgrade, and would have none of an earlier submission.
+        assert!(upgrade < Some(submission.unwrap()));
     }
 }
 
