@@ -11,8 +11,8 @@ use crate::release::{
     RELEASES, Release, assert_same_values, convoy_in, convoy_json, releases_since,
 };
 
-/// The first two are prose, and only a running agent reports which inputs it has.
-const VARYING_FIELDS: [&str; 3] = ["reason", "warnings", "inputs.nodes"];
+/// The first three are prose, and only a running agent reports which inputs it has.
+const VARYING_FIELDS: [&str; 4] = ["reason", "diagnostic.headline", "warnings", "inputs.nodes"];
 
 /// Fields of an unfinished job that come from its workers' latest reports, not from the journal.
 const LIVE_FIELDS: [&str; 6] = [

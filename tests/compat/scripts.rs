@@ -1,4 +1,5 @@
 //! Runs of scripts that a release paused continue, and end as the release's finished runs did.
+//! Those that today's rules refuse keep their weights.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
