@@ -58,7 +58,7 @@ const COORDINATOR_COVERAGE: [&str; 25] = [
 const THREE_COORDINATORS: Suite<Plan> = Suite {
     name: "three coordinators",
     test_filter: "three_coordinators",
-    base_seed: 0x0063_6f6e_766f_7921 ^ 3,
+    base_seed: 1,
     default_runs: 1_250,
     long_runs: 600_000,
     required_coverage: &COORDINATOR_COVERAGE,
@@ -254,7 +254,7 @@ const SPARES: Suite<Plan> = Suite {
 const SEVERAL_REDUCTIONS: Suite<Plan> = Suite {
     name: "a job with several reductions in a step",
     test_filter: "several_reductions",
-    base_seed: 0x7261_6e6b,
+    base_seed: 1,
     default_runs: 75,
     long_runs: 20_000,
     required_coverage: &[
