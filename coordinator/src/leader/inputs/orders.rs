@@ -9,6 +9,7 @@ use std::sync::Arc;
 use convoy_common::ids::NodeId;
 use convoy_common::inputs::{InputKind, InputOrders, InputSource, JobInputOrder, RepairSubject};
 use convoy_common::limits::MAX_INPUT_SOURCES;
+use convoy_common::spec::JobSpec;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::time::MonotonicTime;
@@ -170,11 +171,13 @@ impl Inputs {
     }
 }
 
-/// Whether the nodes of `job` may be waiting for its pinner. Data is pinned last, so a pin for the
-/// data means that pinning is done, unless the job inherited that pin from the job that it
-/// continues.
+/// Whether the nodes of `job` may be waiting for its pinner. `unpinned` also has the kinds of
+/// input that the job doesn't use.
 pub(super) fn awaits_pin(job: &Job, unpinned: &[InputKind]) -> bool {
-    let is_pinning_done =
-        job.inputs.contains_key(&InputKind::Data) && !job.has_only_inherited_generations();
-    !unpinned.is_empty() && !is_pinning_done
+    let Ok(spec) = JobSpec::from_json(job.spec.json()) else {
+        return !unpinned.is_empty();
+    };
+    spec.input_kinds()
+        .iter()
+        .any(|kind| unpinned.contains(kind))
 }
