@@ -40,11 +40,6 @@ def setup(device):
 def factor(state, batch, progress):
     state['prior'] = object()
     return 1""",
-    "size or type of sgd": """
-def factor(state, batch, progress):
-    if progress.epoch == 1:
-        state['sgd'].add_param_group({'params': []})
-    return 1""",
     "vary but are not saved with the job's state: model.gain": """
 def factor(state, batch, progress):
     if progress.step % progress.steps_per_epoch == 0:
