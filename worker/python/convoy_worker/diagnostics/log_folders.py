@@ -11,6 +11,8 @@ import shutil
 import sys
 from typing import Any
 
+from convoy_worker.process.job_code import Job
+
 NAME = re.compile(r"version_\d+")
 LOGGERS = ("CSVLogger", "TensorBoardLogger")
 # The log folders that this process has created.
@@ -18,6 +20,7 @@ CREATED: list[str] = []
 
 
 def watch() -> None:
+    Job.is_check = True
     sys.addaudithook(note_folder)
 
 

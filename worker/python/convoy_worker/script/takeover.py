@@ -242,7 +242,8 @@ class Takeover(Interception):
         self.apply(patches.HUGGING_FACE_TRACKERS, without_trackers, module)
         self.apply(patches.HUGGING_FACE_REPOSITORY, lambda _original: skipped(), module)
         self.apply(patches.LIGHTNING_CONFIG_FILE, lambda _original: skipped(), module)
-        self.apply(patches.LIGHTNING_LOG_VERSION, reusing_unlogged_version, module)
+        if not Job.is_check:
+            self.apply(patches.LIGHTNING_LOG_VERSION, reusing_unlogged_version, module)
         experiment = property(mock_experiment)
         self.undo.enter_context(patches.LIGHTNING_LOGGERS.wrap(lambda *_: experiment, module))
 
