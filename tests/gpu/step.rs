@@ -67,7 +67,7 @@ fn frozen_backbone_is_computed_once_and_not_reduced_until_unfrozen() {
         [true, false, true]
     );
     // The last layer has 32 weights and 4 biases, padded to 48 values.
-    let (gradients, magnitudes, counts) = (48 * 4, 5 * 4, 9 * 8);
+    let (gradients, magnitudes, counts) = (48 * 4, 5 * 4, 13 * 8);
     assert_eq!(
         (
             two_workers[first].collectives,

@@ -55,7 +55,7 @@ fn skipped_samples_are_counted_once_though_a_worker_is_killed() {
     });
     assert_eq!(bench.summary()["skipped_samples"], expected);
     for fragment in [
-        "600 of 4200 training and 5 of 40 test",
+        "600 of 4200 training and 5 of 40 held-out",
         "600 of them skipped",
     ] {
         assert!(result.text.contains(fragment), "{}", result.text);

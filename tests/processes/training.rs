@@ -160,7 +160,7 @@ fn a_killed_convoy_leaves_no_process_behind_and_its_run_is_still_found() {
     let result = run.wait();
     assert_eq!(result.code, None);
     assert_cleaned_up(&result, &address);
-    let listing = bench.start("runs").wait().text;
+    let listing = bench.start("runs --work-dir work").wait().text;
     assert!(listing.contains("tiny-1 was killed"), "{listing}");
 }
 

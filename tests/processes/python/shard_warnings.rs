@@ -36,7 +36,9 @@ fn run_refuses_collectives_and_queues_unless_accepted_and_says_why_it_stopped() 
         "run train.toml --workers 1 --set training.patience=2 --set training.best_by=val_loss";
     job.expect(command, 2, &["set training.best_is to"]);
     let command = format!("{command} --set training.best_is=highest");
-    job.expect(&command, 1, &EARLY_CAUSES);
+    // A job ends at its first collective, while a check goes on to find all causes.
+    job.expect(&command, 1, &EARLY_CAUSES[..1]);
+    job.expect("validate train.toml", 1, &EARLY_CAUSES);
     let command = format!("{command} --set python.accept=['collectives','averaged_buffers']");
     let reason = "stopped early: val_loss did not rise for 2 epochs";
     job.expect(&command, 0, &[reason]);
