@@ -27,7 +27,7 @@ Lists of jobs have only its `reason_code`.
 | `headline`, `causes`, `hints` | what happened, why, and what to do |
 | `place` | the file and line, the step and data shard, the traceback and the worker's log, as far as they are known |
 
-`reason` has the same content as text. A failure in a cluster that is not yet fully upgraded may have only a headline.
+`reason` has the same content as text. A failure that an earlier release stored may have only a headline.
 
 ## Codes
 
