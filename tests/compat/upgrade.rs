@@ -175,7 +175,7 @@ fn pause_jobs(team: &Team, gate: &Path) -> u64 {
     fs::write(gate, "").unwrap();
     assert!(script.wait().unwrap().success());
     assert_eq!(state(team, "waits-3"), "finished");
-    team.json(ADMIN, "convoy describe tiny-1")["step"]
+    team.json(ADMIN, "convoy ps")["jobs"][0]["step"]
         .as_u64()
         .unwrap()
 }
