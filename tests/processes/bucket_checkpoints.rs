@@ -166,7 +166,8 @@ fn old_disk_that_returns_notices_the_run_that_came_further() {
 #[test]
 #[ignore = "long"]
 fn long_machine_without_any_file_continues_a_script_by_its_address() {
-    let (Some(mut first), Some(mut second)) = (ScriptJob::tiny(""), ScriptJob::new("")) else {
+    let code = "plain_model = model\ndef model(hub_token=''): return plain_model()";
+    let (Some(mut first), Some(mut second)) = (ScriptJob::tiny(code), ScriptJob::new("")) else {
         return;
     };
     let bucket = MockBucket::start();

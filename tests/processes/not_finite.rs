@@ -109,7 +109,8 @@ fn long_script_tells_bad_data_from_failing_code_and_from_divergence() {
     ]) else {
         return;
     };
-    job.train(THREE_WORKERS);
+    let run = format!("run train.toml {THREE_WORKERS}");
+    job.expect(&run, 1, &["5 of the 8 steps"]);
     let found = explanations(&job.bench, "train-1");
     assert_explains(
         &found[0],

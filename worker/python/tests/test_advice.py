@@ -66,5 +66,5 @@ def compute_loss(self, model, *arguments, **options):
     return plain_loss(self, model, *arguments, **options)
 LoggingTrainer.compute_loss = compute_loss"""
     error = write_main(project, "hugging_face_main.py", code, "--output_dir data/out").error()
-    assert_contains(error, "changes model.classifier.bias", "before train()")
+    assert_contains(error, "changes model.classifier.bias", 'set python.form = "step"')
     assert_names_no_function_of_convoy(error)

@@ -28,5 +28,7 @@ def test_long_generator_keeps_its_precision_lengths_and_configurations(project):
     project.set(python={"main": True, "accept": ["token_weights"]})
     project.set(training={"precision": "bf16", "global_batch": 8})
     assert_contains(project.refusal(), "validation batches have the size of a data shard")
-    assert '"min_length": 24' in Path("data/files/generation_config.json").read_text()
-    assert Path("data/files/tokenizer.json").exists()
+    # A check keeps what it writes in a scratch folder.
+    files = {file.name: file for file in Path("data/files").rglob("*.json")}
+    assert '"min_length": 24' in files["generation_config.json"].read_text()
+    assert "tokenizer.json" in files
