@@ -178,7 +178,8 @@ fn long_machine_without_any_file_continues_a_script_by_its_address() {
     }
     let run = "run train.toml --workers 1 --set checkpoints.folder=s3://b/runs --set env.TEAM=a";
     let secret = "--set python.parameters.hub_token=a";
-    first.expect(&format!("{run} {secret} --pause-after-epoch 1"), 0, &[]);
+    let run = format!("{run} {secret}");
+    first.expect(&format!("{run} --pause-after-epoch 1"), 0, &[]);
     for file in ["train.py", "train.toml"] {
         fs::remove_file(second.path(file)).unwrap();
     }
