@@ -120,4 +120,5 @@ def test_long_lightning_script_that_never_calls_main_is_told_so(lightning, proje
 )
 def test_long_hugging_face_model_without_a_loss_is_explained(transformers, project, model, phrase):
     Path("train.py").write_text(HUGGING_FACE_SCRIPT.format(model))
-    assert_contains(project.set(python={"main": True}).error(), phrase)
+    project.set(python={"main": True}, training={"data_shards": 1})
+    assert_contains(project.error(), phrase)
