@@ -118,7 +118,7 @@ def test_long_timm_scheduler_is_told_lightning_epochs_in_a_job_of_steps(project)
     script = read_script("lightning_main.py").replace("def main():", TIMM_SCHEDULER)
     Path("train.py").write_text(script)
     project.set(
-        python={"main": True, "form": "step", "arguments": ["--lr=0.1", "--max-steps=10"]},
+        python={"main": True, "arguments": ["--lr=0.1", "--max-steps=10", "--only-stopper"]},
         training={"steps": 10, "global_batch": 6, "data_shards": 1},
     )
     group = Group(project).train(3)
