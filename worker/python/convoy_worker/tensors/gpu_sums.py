@@ -60,7 +60,12 @@ class GpuSums:
 
     def add(self, gradients: Gradients, rounding: GpuRounding | None, is_first: bool) -> None:
         """Adds the gradients, or overwrites the sums if `is_first`. Floats take no `rounding`."""
-        gradients = self.in_layout(gradients)
+        self.add_in_layout(self.in_layout(gradients), rounding, is_first)
+
+    def add_in_layout(
+        self, gradients: Gradients, rounding: GpuRounding | None, is_first: bool
+    ) -> None:
+        """Like `add`, for gradients that `in_layout` has returned."""
         if rounding is None:
             self.add_floats(gradients, is_first)
         elif self.kernels is None:
@@ -74,7 +79,7 @@ class GpuSums:
         """Like `add`. Returns the largest absolute value of each gradient that is not None."""
         gradients = self.in_layout(gradients)
         if rounding is None or self.kernels is None:
-            self.add(gradients, rounding, is_first)
+            self.add_in_layout(gradients, rounding, is_first)
             present = [gradient for gradient in gradients if gradient is not None]
             return list(torch._foreach_norm(present, math.inf))
         magnitudes = torch.zeros_like(rounding.scales)
