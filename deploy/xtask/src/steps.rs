@@ -214,7 +214,8 @@ impl Steps {
             .collect()
     }
 
-    /// Lists the skipped tests with their reasons, then the number of tests per outcome.
+    /// Lists the skipped tests with their reasons and the failed tests, then the number of tests
+    /// per outcome.
     fn test_counts(&self) -> Vec<String> {
         let tests = || self.finished.iter().flat_map(|step| &step.tests);
         let skipped = tests().filter_map(|test| match &test.outcome {
@@ -225,10 +226,12 @@ impl Steps {
             Outcome::Passed | Outcome::PassedEarlier | Outcome::Failed => None,
         });
         let mut lines: Vec<String> = skipped.collect();
+        let skipped_count = lines.len();
+        let failed = tests().filter(|test| test.outcome == Outcome::Failed);
+        lines.extend(failed.map(|test| format!("failed {} {}", test.program, test.name)));
         let count = |outcome| tests().filter(|test| test.outcome == outcome).count();
         if tests().next().is_some() {
             let (passed, failed) = (count(Outcome::Passed), count(Outcome::Failed));
-            let skipped_count = lines.len();
             lines.push(format!(
                 "tests: {passed} passed, {failed} failed, {skipped_count} skipped"
             ));

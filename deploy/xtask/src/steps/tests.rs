@@ -84,10 +84,12 @@ fn slowest_tests_are_listed_and_the_total_is_the_last_line() {
 }
 
 #[test]
-fn skipped_test_is_named_and_not_counted_as_passed() {
+fn skipped_and_failed_tests_are_named_and_not_counted_as_passed() {
     let mut steps = Steps::default();
     add_test_step(&mut steps, 1..=5);
-    let expected = "skipped processes test_1: needs a GPU\ntests: 3 passed, 1 failed, 1 skipped\n";
+    let expected = "skipped processes test_1: needs a GPU\n\
+                    failed processes test_2\n\
+                    tests: 3 passed, 1 failed, 1 skipped\n";
     assert!(steps.table().join("\n").contains(expected));
 }
 
