@@ -79,7 +79,7 @@ fn trusting_a_wiped_replica_is_found() {
 #[test]
 fn step_that_is_applied_after_stop_is_found() {
     // Rare: this seed is known to find it.
-    assert_job_bug_found(Mutation::StepAfterStop, 0xd5cd_80a8_42e7_7fa5);
+    assert_job_bug_found(Mutation::StepAfterStop, 0xfe2f_ae82_f56e_57ce);
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn copy_reported_before_it_exists_is_found() {
 #[test]
 fn new_leader_without_a_grace_period_is_found() {
     // Rare: this seed is known to find it.
-    assert_job_bug_found(Mutation::NoGrace, 0xa36f_3e21_077b_aa15);
+    assert_job_bug_found(Mutation::NoGrace, 0x0321_b97f_fa5e_8dca);
 }
 
 fn assert_transfer_bug_found(mutation: Mutation, base_seed: u64) {
