@@ -28,7 +28,8 @@ mod tracking;
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use convoy_testbed::{BenchCommand, ChaosArguments};
+use convoy_bench::BenchCommand;
+use convoy_testbed::ChaosArguments;
 
 use crate::spec_source::SpecSource;
 

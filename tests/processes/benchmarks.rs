@@ -510,17 +510,3 @@ fn queue_benchmark_replays_a_trace() {
     );
     assert_eq!(report["minutes"][0].as_f64().unwrap().floor(), 10.0);
 }
-
-#[test]
-fn convoy_bench_program_is_an_alias_of_the_subcommand() {
-    let arguments = ["queue", "missing.csv", "--slots", "8"];
-    let alias = Command::new(harness::binary("convoy-bench"))
-        .args(arguments)
-        .output()
-        .unwrap();
-    assert!(String::from_utf8_lossy(&alias.stderr).contains("missing.csv"));
-    assert_eq!(
-        alias,
-        convoy().arg("bench").args(arguments).output().unwrap()
-    );
-}

@@ -18,20 +18,20 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use convoy_cluster::ConvoyCluster;
 use convoy_output::{eprint_line, print_line};
 use convoy_process::raise_open_files;
-use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
-use convoy_testbed::bench::report::BenchReport;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::scratch_folder::ScratchFolder;
 use convoy_testbed::statistics::{quantile, rotation};
+use etcd::{Etcd, EtcdBinary};
+use load::{Client, Operation, TurnResult};
 use serde::Serialize;
 use serde_json::json;
 use tonic::transport::Endpoint;
 
-use convoy_cluster::ConvoyCluster;
-use etcd::{Etcd, EtcdBinary};
-use load::{Client, Operation, TurnResult};
+use crate::arguments::developer::CoordinatorArguments;
+use crate::report::BenchReport;
 
 /// Members per cluster.
 const MEMBERS: usize = 3;

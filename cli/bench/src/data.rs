@@ -11,13 +11,14 @@ use convoy_common::spec::{AugmentSpec, DataFiles, DataSpec, ImagesSpec};
 use convoy_data::{Pipeline, SampleOrdering, Transform};
 use convoy_datasets::{LayoutChoices, PackOptions, pack, spec_lines};
 use convoy_output::{eprint_line, print_line};
-use convoy_testbed::bench::arguments::developer::DataArguments;
-use convoy_testbed::bench::python::{self, StderrMode};
-use convoy_testbed::bench::report::{BenchReport, table_with_headers};
 use convoy_testbed::scratch_folder::ScratchFolder;
 use convoy_testbed::statistics::{Spread, median, rotation};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+
+use crate::arguments::developer::DataArguments;
+use crate::python::{self, StderrMode};
+use crate::report::{BenchReport, table_with_headers};
 
 const SCRIPT: &str = include_str!("data.py");
 /// The release that matches the benchmarked PyTorch version.

@@ -11,7 +11,6 @@ use convoy_common::ids::JobId;
 use convoy_proto::v1;
 use convoy_status::JobState;
 use convoy_testbed::agents::Node;
-use convoy_testbed::bench::python::Python;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::child_process::ChildProcess;
 use convoy_testbed::coordinators::LocalCoordinators;
@@ -22,6 +21,7 @@ use convoy_testbed::steps::{StepFormat, StepReader};
 use serde_json::{Value, json};
 
 use crate::processes::children;
+use crate::python::Python;
 use crate::timeline::Timeline;
 use crate::training_group::TrainingGroup;
 

@@ -16,8 +16,6 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use convoy_cli::formatting::count;
 use convoy_output::{eprint_line, print_line};
 use convoy_process::{Signal, signal_process};
-use convoy_testbed::bench::arguments::developer::GoodputArguments;
-use convoy_testbed::bench::report::BenchReport;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::scratch_folder::ScratchFolder;
@@ -27,8 +25,10 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
+use crate::arguments::developer::GoodputArguments;
 use crate::elastic_job::{BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, write_dataset};
 use crate::processes::usage;
+use crate::report::BenchReport;
 use crate::timeline::Timeline;
 use crate::training_group::{TrainingGroup, wait_for_full_group, wait_until};
 

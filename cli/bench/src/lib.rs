@@ -1,45 +1,35 @@
-//! The benchmarks for Convoy's developers, which compare it with other systems on this machine, and
-//! a model of a cluster for the scheduler.
+//! `convoy bench`: all benchmarks that are written in Rust, and a model of a cluster for the
+//! scheduler. Those that are scripts are in `deploy/benchmarks`.
 //!
-//! Their arguments, and what they share with the benchmarks for operators, are in
-//! [`convoy_testbed::bench`].
+//! The competitors of a benchmark take turns, so that noise on the machine affects them equally. In
+//! comparisons with PyTorch, each competitor is a `group` of processes that run either a hidden
+//! `convoy-worker` command or a Python script. Multi-node benchmarks run as jobs on a cluster.
 
+mod allreduce;
+mod arguments;
+mod cluster;
 mod confidence;
 mod coordinator;
 mod data;
 mod elastic_job;
 mod goodput;
+mod group;
+mod machine;
 mod model_cluster;
 mod processes;
+mod python;
 mod queue;
 mod recovery;
+mod report;
+mod run;
+mod scaling;
 mod spares;
 mod timeline;
 mod train;
 mod training_group;
 mod watchers;
+mod weak_nodes;
 
-use std::process::ExitCode;
-
-use convoy_testbed::bench::arguments::developer::DeveloperBenchmark;
-use convoy_testbed::bench::run_until_interrupted;
-
+pub use arguments::BenchCommand;
 pub use model_cluster::{ModelCluster, ModelJob};
-
-/// Runs a benchmark, prints its results and writes its JSON report.
-pub fn run(benchmark: &DeveloperBenchmark) -> anyhow::Result<ExitCode> {
-    run_until_interrupted(measure(benchmark))
-}
-
-async fn measure(benchmark: &DeveloperBenchmark) -> anyhow::Result<()> {
-    match benchmark {
-        DeveloperBenchmark::Coordinator(arguments) => coordinator::run(arguments).await,
-        DeveloperBenchmark::Data(arguments) => data::run(arguments).await,
-        DeveloperBenchmark::Goodput(arguments) => goodput::run(arguments).await,
-        DeveloperBenchmark::Queue(arguments) => queue::run(arguments).await,
-        DeveloperBenchmark::Recovery(arguments) => recovery::run(arguments).await,
-        DeveloperBenchmark::Spares(arguments) => spares::run(arguments).await,
-        DeveloperBenchmark::Train(arguments) => train::run(arguments).await,
-        DeveloperBenchmark::Watchers(arguments) => watchers::run(arguments).await,
-    }
-}
+pub use run::{bench, bench_on_cluster};

@@ -13,14 +13,14 @@ use convoy_common::scheduling::JobRequest;
 use convoy_output::{eprint_line, print_line};
 use convoy_state_machine::Command;
 use convoy_state_machine::command::Resize;
-use convoy_testbed::bench::arguments::developer::QueueArguments;
-use convoy_testbed::bench::report::{BenchReport, table_with_headers};
 use convoy_testbed::statistics::{quantile, sorted};
 use serde::Serialize;
 use serde_json::json;
-
-use crate::model_cluster::{ModelCluster, ModelJob};
 use trace::TraceEntry;
+
+use crate::arguments::developer::QueueArguments;
+use crate::model_cluster::{ModelCluster, ModelJob};
+use crate::report::{BenchReport, table_with_headers};
 
 /// Submissions and completions take effect at the next tick.
 const TICK_MS: u64 = 30_000;

@@ -12,9 +12,6 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use convoy_cli::formatting::{count, one_line};
 use convoy_output::{eprint_line, print_line};
-use convoy_testbed::bench::arguments::developer::RecoveryArguments;
-use convoy_testbed::bench::python::Python;
-use convoy_testbed::bench::report::BenchReport;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::scratch_folder::ScratchFolder;
@@ -22,12 +19,15 @@ use convoy_testbed::small_job::SyntheticDataset;
 use convoy_testbed::statistics::rotation;
 use serde::Serialize;
 use serde_json::json;
+use turn::{RecoverySample, TurnOutcome, WorkerFault};
 
+use crate::arguments::developer::RecoveryArguments;
 use crate::elastic_job::{
     BATCH, ClusterConfig, DATA_SHARDS, ElasticJob, script_spec, write_code, write_dataset,
 };
+use crate::python::Python;
+use crate::report::BenchReport;
 use crate::timeline::Join;
-use turn::{RecoverySample, TurnOutcome, WorkerFault};
 
 const WORKERS: usize = 3;
 /// Enough to survive the loss of one.

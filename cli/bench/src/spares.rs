@@ -13,15 +13,15 @@ use std::collections::btree_map::Entry;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use convoy_output::print_line;
-use convoy_testbed::bench::arguments::developer::{SparesArguments, SparesCase};
-use convoy_testbed::bench::report::BenchReport;
 use convoy_testbed::scratch_folder::ScratchFolder;
 use convoy_testbed::statistics::rotation;
 use serde_json::json;
 
 use self::figures::Figures;
 use self::trial::Trial;
+use crate::arguments::developer::{SparesArguments, SparesCase};
 use crate::recovery::{TORCHFT_DEPENDENCY_PIN, TORCHFT_VERSION};
+use crate::report::BenchReport;
 
 /// The digests of the final weights of undisturbed jobs, keyed by (data shards, steps).
 type References = BTreeMap<(u32, u32), Vec<u8>>;

@@ -14,10 +14,6 @@ use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_output::{eprint_line, print_line};
-use convoy_testbed::bench::arguments::developer::{ModelArgument, TrainArguments};
-use convoy_testbed::bench::group::{StepBreakdown, TurnResult};
-use convoy_testbed::bench::python::{self, Python, StderrMode};
-use convoy_testbed::bench::report::BenchReport;
 use convoy_testbed::scratch_folder::ScratchFolder;
 use convoy_testbed::statistics::{median, rotation, slowest};
 use serde::Serialize;
@@ -29,8 +25,12 @@ use self::competitor::{
 };
 use self::groups::CompetitorGroups;
 use self::workload::Workload;
+use crate::arguments::developer::{ModelArgument, TrainArguments};
 use crate::data::TORCHVISION;
 use crate::elastic_job::write_code;
+use crate::group::{StepBreakdown, TurnResult};
+use crate::python::{self, Python, StderrMode};
+use crate::report::BenchReport;
 
 /// Untimed steps at the start of a turn, when caches still hold the previous competitor's data.
 const WARM_UP_STEPS: u32 = 1;

@@ -10,22 +10,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use convoy_output::print_line;
-use convoy_testbed::bench::arguments::developer::WatchersArguments;
-use convoy_testbed::bench::report::{BenchReport, table_with_headers};
 use convoy_testbed::certificates::Security;
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::scratch_folder::ScratchFolder;
 use convoy_testbed::statistics::{median, quantile, rotation, sorted};
 use convoy_testbed::timeline::UnixMicros;
+use load::{LoadGenerator, LoadStats};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::sleep;
 
+use crate::arguments::developer::WatchersArguments;
 use crate::confidence::ConfidenceInterval;
 use crate::elastic_job::{ClusterConfig, ElasticJob, write_dataset};
 use crate::processes::usage;
+use crate::report::{BenchReport, table_with_headers};
 use crate::training_group::{TrainingGroup, wait_for_full_group};
-use load::{LoadGenerator, LoadStats};
 
 const WARM_UP_STEPS: usize = 30;
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(120);

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use convoy_bench::{BenchCommand, bench_on_cluster};
 use convoy_cli::Interrupts;
 use convoy_cli::failure::UsageError;
 use convoy_cli::worker_program::WorkerProgram;
@@ -13,7 +14,6 @@ use convoy_launch::allocation::{
     self, AllocationNode, JoinProposal, LaunchConfig, LaunchFlags, NodePaths, RendezvousOutcome,
     ReplicaFolders,
 };
-use convoy_testbed::{BenchCommand, bench_on_cluster};
 use tokio::time::sleep;
 
 use super::block_on;
@@ -24,7 +24,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
 
 pub(crate) fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
     let Some(cluster) = command.cluster() else {
-        return convoy_testbed::bench(command, convoy_bench::run);
+        return convoy_bench::bench(command);
     };
     let flags = LaunchFlags {
         rendezvous: &cluster.rendezvous,

@@ -26,12 +26,13 @@ const LOG_TAIL_LINES: usize = 8;
 /// spawner thread, which lives as long as this process.
 static SPAWNER: LazyLock<Result<Spawner, SpawnError>> = LazyLock::new(Spawner::start);
 
-pub(crate) fn spawner() -> anyhow::Result<&'static Spawner> {
+/// Starts the processes that must not outlive this one.
+pub fn spawner() -> anyhow::Result<&'static Spawner> {
     Ok(SPAWNER.as_ref()?)
 }
 
 /// Kills its process when dropped.
-pub(crate) struct KillOnDrop(pub(crate) Child);
+pub struct KillOnDrop(pub Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
@@ -139,7 +140,8 @@ impl Replicas {
 }
 
 /// The last `count` lines of `text`, with all but the first indented for an error message.
-pub(crate) fn last_lines(text: &str, count: usize) -> String {
+#[must_use]
+pub fn last_lines(text: &str, count: usize) -> String {
     let lines = Vec::from_iter(text.lines());
     lines[lines.len().saturating_sub(count)..].join("\n  ")
 }
@@ -157,7 +159,8 @@ pub fn free_addresses(count: usize) -> anyhow::Result<Vec<SocketAddr>> {
 
 /// Implements `convoy bench member PROGRAM ...`: sets the parent-death signal, then execs the
 /// program.
-pub(crate) fn exec_child(command: &[OsString]) -> anyhow::Error {
+#[must_use]
+pub fn exec_child(command: &[OsString]) -> anyhow::Error {
     let (parent, program, arguments) = match parse_command(command) {
         Ok(parsed) => parsed,
         Err(error) => return error,

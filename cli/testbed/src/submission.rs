@@ -10,14 +10,14 @@ type SubmitResult = Result<JobId, ClientError>;
 
 /// Tracks a submitted job until it is known to have ended.
 #[derive(Default)]
-pub(crate) struct Submission {
+pub struct Submission {
     /// Stored here so that the request survives if `submit` is cancelled.
     in_flight: Option<LocalBoxFuture<'static, SubmitResult>>,
     job: Option<JobId>,
 }
 
 impl Submission {
-    pub(crate) async fn submit(
+    pub async fn submit(
         &mut self,
         jobs: &JobsClient,
         spec_json: String,
@@ -41,7 +41,7 @@ impl Submission {
     }
 
     /// Returns the job's id, first completing an interrupted submission if there is one.
-    pub(crate) async fn job(&mut self) -> Result<Option<JobId>, ClientError> {
+    pub async fn job(&mut self) -> Result<Option<JobId>, ClientError> {
         match self.in_flight.take() {
             Some(request) => request.await.map(Some),
             None => Ok(self.job.clone()),
@@ -49,7 +49,7 @@ impl Submission {
     }
 
     /// Call when the job has ended.
-    pub(crate) fn clear(&mut self) {
+    pub fn clear(&mut self) {
         self.job = None;
     }
 }

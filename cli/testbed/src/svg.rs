@@ -15,25 +15,25 @@ text{font:12px system-ui,sans-serif;fill:#1f2328}.title{font-size:18px;font-weig
 
 /// The shapes so far; later ones are painted on top.
 #[derive(Default)]
-pub(crate) struct Svg(String);
+pub struct Svg(String);
 
 impl Svg {
     /// Draws text, left-aligned unless `class` overrides that.
-    pub(crate) fn text(&mut self, (x, y): (f64, f64), class: &str, text: &str) {
+    pub fn text(&mut self, (x, y): (f64, f64), class: &str, text: &str) {
         let text = escape(text);
         self.add(&format!(
             "<text x=\"{x:.1}\" y=\"{y:.1}\" class=\"{class}\">{text}</text>"
         ));
     }
 
-    pub(crate) fn line(&mut self, (x1, y1): (f64, f64), (x2, y2): (f64, f64), class: &str) {
+    pub fn line(&mut self, (x1, y1): (f64, f64), (x2, y2): (f64, f64), class: &str) {
         self.add(&format!(
             "<line x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\" class=\"{class}\"/>"
         ));
     }
 
     /// Draws a rectangle with a tooltip.
-    pub(crate) fn bar(
+    pub fn bar(
         &mut self,
         (x, y): (f64, f64),
         (width, height): (f64, f64),
@@ -47,11 +47,11 @@ impl Svg {
     }
 
     /// Draws a polyline through `points`, given as `x,y x,y ...`.
-    pub(crate) fn curve(&mut self, points: &str) {
+    pub fn curve(&mut self, points: &str) {
         self.add(&format!("<polyline points=\"{points}\" class=\"curve\"/>"));
     }
 
-    pub(crate) fn diamond(&mut self, (x, y): (f64, f64)) {
+    pub fn diamond(&mut self, (x, y): (f64, f64)) {
         let (top, bottom, left, right) = (y - 6.0, y + 6.0, x - 6.0, x + 6.0);
         self.add(&format!(
             "<path d=\"M{x:.1} {top:.1}L{right:.1} {y:.1}L{x:.1} {bottom:.1}L{left:.1} {y:.1}Z\" class=\"mark\"/>"
@@ -59,7 +59,7 @@ impl Svg {
     }
 
     /// A number in a circle.
-    pub(crate) fn badge(&mut self, (x, y): (f64, f64), text: &str) {
+    pub fn badge(&mut self, (x, y): (f64, f64), text: &str) {
         self.add(&format!(
             "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"8\" class=\"mark\"/>"
         ));
@@ -67,7 +67,8 @@ impl Svg {
     }
 
     /// Returns the complete SVG document.
-    pub(crate) fn finish(self, width: f64, height: f64) -> String {
+    #[must_use]
+    pub fn finish(self, width: f64, height: f64) -> String {
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" width=\"{width:.0}\" height=\"{height:.0}\">\n\
              <style>{STYLE}</style>\n<rect width=\"100%\" height=\"100%\" class=\"ground\"/>\n{}</svg>\n",

@@ -14,10 +14,9 @@ use crate::git;
 
 /// The shipped executables, each built by the package of the same name. They expect to be installed
 /// in the same folder.
-pub(crate) const PROGRAMS: [&str; 5] = [
+pub(crate) const PROGRAMS: [&str; 4] = [
     "convoy",
     "convoy-agent",
-    "convoy-bench",
     "convoy-coordinator",
     "convoy-worker",
 ];

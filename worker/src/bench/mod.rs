@@ -3,7 +3,7 @@
 //!
 //! A member prints its listen address, reads its peers' addresses, reports that it is ready, and
 //! then waits for requests. It exits when its input closes. The Python baselines use the same
-//! protocol (`cli/testbed/src/bench/protocol.py`).
+//! protocol (`cli/bench/src/protocol.py`).
 
 mod allreduce;
 mod arguments;

@@ -13,9 +13,9 @@ use convoy_testbed::child_process::{ChildProcess, Replicas, free_addresses};
 use convoy_testbed::polling::eventually;
 use tokio::time::timeout;
 use tonic::transport::Channel;
+use wire::KvClient;
 
 use super::{MEMBERS, VALUE_BYTES};
-use wire::KvClient;
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this, a write is retried on the next member, since the leader that it was forwarded to may

@@ -3,12 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
 use convoy_testbed::statistics::rotation;
 use tokio::task::JoinSet;
 
 use super::convoy_cluster::ConvoyCluster;
 use super::{Case, convoy_cluster, etcd};
+use crate::arguments::developer::CoordinatorArguments;
 
 pub(super) enum Client {
     Convoy(convoy_cluster::Client),

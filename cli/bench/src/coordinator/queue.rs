@@ -6,8 +6,6 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use convoy_client::JobsClient;
 use convoy_output::{eprint_line, print_line};
-use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
-use convoy_testbed::bench::report::{BenchReport, table_with_headers};
 use convoy_testbed::certificates::Security;
 use convoy_testbed::scratch_folder::ScratchFolder;
 use convoy_testbed::statistics::{quantile, sorted};
@@ -18,6 +16,8 @@ use tokio::time::{sleep, timeout};
 use super::convoy_cluster::{ConvoyCluster, spec_json};
 use super::load;
 use super::{ONE_WRITER, agents, ensure_file_limit};
+use crate::arguments::developer::CoordinatorArguments;
+use crate::report::{BenchReport, table_with_headers};
 
 /// The cluster gets one node for this many waiting jobs.
 const JOBS_PER_NODE: usize = 10;

@@ -1,13 +1,13 @@
 //! Formats the coordinator benchmark's results as tables.
 
 use convoy_cli::formatting::{count, grouped};
-use convoy_testbed::bench::report::table_with_headers;
 use convoy_testbed::statistics::{Spread, median, quantile};
 
 use super::agents::AgentLoadResults;
 use super::load::Operation;
 use super::{Case, FailoverGaps, Row, VALUE_BYTES};
 use crate::confidence::format_ratio;
+use crate::report::table_with_headers;
 
 /// The label of a case, such as `64 writers`.
 pub(super) fn name(case: Case) -> String {

@@ -2,8 +2,6 @@
 //! one in plaintext.
 
 use convoy_output::{eprint_line, print_line};
-use convoy_testbed::bench::arguments::developer::CoordinatorArguments;
-use convoy_testbed::bench::report::{BenchReport, table_with_headers};
 use convoy_testbed::certificates::Security;
 use convoy_testbed::scratch_folder::ScratchFolder;
 use convoy_testbed::statistics::{median, rotation};
@@ -13,7 +11,9 @@ use serde_json::json;
 use super::convoy_cluster::ConvoyCluster;
 use super::load::{self, TurnResult};
 use super::{cases, ensure_file_limit, failover, max_clients, storm, table};
+use crate::arguments::developer::CoordinatorArguments;
 use crate::confidence::format_ratio;
+use crate::report::{BenchReport, table_with_headers};
 
 /// One line of the results: a time in microseconds per round, without and with TLS.
 #[derive(Debug, Serialize)]

@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_output::eprint_line;
 use convoy_process::default_environment;
-use convoy_testbed::bench::python::Python;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::child_process::ChildProcess;
 use convoy_testbed::hosts::{Host, Hosts};
@@ -19,6 +18,7 @@ use serde_json::{Value, json};
 use super::{Competitor, RecoveryBench, Timeouts, WORKERS};
 use crate::elastic_job::{BATCH, ElasticJob};
 use crate::processes::children;
+use crate::python::Python;
 use crate::timeline::Timeline;
 use crate::training_group::TrainingGroup;
 

@@ -1,13 +1,13 @@
 //! Formats the result tables of `convoy bench recovery`.
 
 use convoy_cli::formatting::count;
-use convoy_testbed::bench::report::table_with_headers;
 use convoy_testbed::statistics::{median, quantile, sorted};
 
 use super::leaders::FailoverResults;
 use super::turn::RecoverySample;
 use super::{Competitor, CompetitorResults};
 use crate::confidence::format_ratio;
+use crate::report::table_with_headers;
 
 /// The table of recovery times. The main columns subtract the time of one normal step, which has to
 /// run even without a fault.

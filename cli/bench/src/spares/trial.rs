@@ -12,8 +12,6 @@ use anyhow::Context;
 use convoy_cli::formatting::count;
 use convoy_common::order::mix;
 use convoy_process::{Signal, signal_process};
-use convoy_testbed::bench::arguments::developer::{SparesArguments, SparesCase};
-use convoy_testbed::bench::python::Python;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::timeline::{GroupStep, UnixMicros};
@@ -21,7 +19,9 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::figures::{Baseline, Figures, seconds_until_phase};
+use crate::arguments::developer::{SparesArguments, SparesCase};
 use crate::elastic_job::{ClusterConfig, ElasticJob, script_spec, write_code};
+use crate::python::Python;
 use crate::recovery::group::{PeerJob, ScriptRunner, Torchft, Torchrun, WorkerGroup};
 use crate::recovery::{COLLECTIVE_TIMEOUT_MS, Timeouts};
 use crate::training_group::{TrainingGroup, wait_for_full_group, wait_until};

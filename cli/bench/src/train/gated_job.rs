@@ -9,8 +9,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use convoy_common::spec::Reproducibility;
-use convoy_testbed::bench::group::TurnResult;
-use convoy_testbed::bench::python::Python;
 use convoy_testbed::certificates::Security;
 use convoy_testbed::hosts::Hosts;
 use convoy_testbed::scratch_folder::ScratchFolder;
@@ -20,6 +18,8 @@ use serde_json::json;
 use super::TURN_TIMEOUT;
 use super::workload::Workload;
 use crate::elastic_job::{ClusterConfig, ElasticJob, script_spec, write_code};
+use crate::group::TurnResult;
+use crate::python::Python;
 use crate::training_group::wait_until;
 
 /// The first gate is after step 0, so that every job has finished starting before the turns begin.

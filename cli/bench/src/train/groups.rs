@@ -6,9 +6,6 @@ use anyhow::Context;
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_network::write_exporter;
 use convoy_process::default_environment;
-use convoy_testbed::bench::arguments::developer::TrainArguments;
-use convoy_testbed::bench::group::{ProcessGroup, TurnResult};
-use convoy_testbed::bench::python::Python;
 use convoy_testbed::scratch_folder::ScratchFolder;
 use serde_json::Value;
 
@@ -16,7 +13,10 @@ use super::TURN_TIMEOUT;
 use super::competitor::{Competitor, Framework};
 use super::gated_job::GatedJob;
 use super::workload::Workload;
+use crate::arguments::developer::TrainArguments;
+use crate::group::{ProcessGroup, TurnResult};
 use crate::processes::peak_resident_bytes;
+use crate::python::Python;
 
 const SCRIPT: &str = concat!(include_str!("../small_cnn.py"), include_str!("../train.py"));
 const DDP_SCRIPT: &str = include_str!("ddp.py");

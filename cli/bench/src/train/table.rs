@@ -3,13 +3,13 @@
 use comfy_table::{ContentArrangement, Table};
 use convoy_cli::formatting::{count, grouped};
 use convoy_common::spec::Reproducibility;
-use convoy_testbed::bench::group::StepBreakdown;
-use convoy_testbed::bench::report::table_with_headers;
 use convoy_testbed::statistics::{Spread, median};
 
 use super::competitor::Framework;
 use super::{BenchCase, CompetitorResults, fastest};
 use crate::confidence::format_ratio;
+use crate::group::StepBreakdown;
+use crate::report::table_with_headers;
 
 /// Formats the timings, followed by the step breakdown and peak memory if available.
 pub(super) fn table(case: &BenchCase) -> String {

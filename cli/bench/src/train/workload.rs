@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf, absolute};
 
 use convoy_common::spec::{Precision, Reproducibility};
 use convoy_network::NetworkFile;
-use convoy_testbed::bench::arguments::developer::ModelArgument;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::arguments::developer::ModelArgument;
 use crate::elastic_job::EPOCHS;
 
 /// Mean and standard deviation of Fashion-MNIST's training pixels.

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::ensure;
-use convoy_testbed::bench::arguments::developer::WatchersArguments;
 use http_body_util::{BodyExt, Empty};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -16,6 +15,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, header::ACCEPT};
+
+use crate::arguments::developer::WatchersArguments;
 
 /// The number of simulated clients; each sends its requests sequentially.
 const POLLERS: u32 = 32;

@@ -87,7 +87,6 @@ pub(super) const TABLE: &Table<Area> = &[
     ("cli/src/replay_worker", &[Debugging]),
     ("cli/src/script_check", &[ScriptChecks]),
     ("cli/src/trust", &[Security]),
-    ("cli/testbed/src/bench", &[Benchmarks]),
     ("cli/testbed/src/chaos", &[Faults]),
     ("cli/testbed/", &[Faults, Coordinators, Benchmarks]),
     ("cli/", &[Training, Launch, Monitoring]),

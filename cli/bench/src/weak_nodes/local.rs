@@ -9,16 +9,16 @@ use convoy_common::limits::MAX_FAULT_MS;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
+use convoy_testbed::agents::Node;
+use convoy_testbed::certificates::Security;
+use convoy_testbed::coordinators::LocalCoordinators;
+use convoy_testbed::hosts::Host;
+use convoy_testbed::polling::eventually;
+use convoy_testbed::scratch_folder::ScratchFolder;
 
 use super::find_weak_nodes;
-use crate::agents::Node;
-use crate::bench::arguments::NodesArguments;
-use crate::bench::cluster::JobRunner;
-use crate::certificates::Security;
-use crate::coordinators::LocalCoordinators;
-use crate::hosts::Host;
-use crate::polling::eventually;
-use crate::scratch_folder::ScratchFolder;
+use crate::arguments::NodesArguments;
+use crate::cluster::JobRunner;
 
 const NODES: [&str; 4] = ["node-1", "node-2", "node-3", "node-4"];
 const THROTTLED: &str = NODES[2];
@@ -26,7 +26,7 @@ const THROTTLED: &str = NODES[2];
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a cluster, throttles one node, and fails unless the benchmark finds exactly that one.
-pub(in crate::bench) async fn self_test(arguments: &NodesArguments) -> anyhow::Result<()> {
+pub(crate) async fn self_test(arguments: &NodesArguments) -> anyhow::Result<()> {
     let percent = arguments
         .self_test
         .context("this benchmark needs a cluster")?;

@@ -28,18 +28,18 @@ use serde_json::json;
 
 use self::figures::{NodeSpeed, node_speeds};
 use self::verdict::{Margins, Verdict};
-use super::allreduce::nodes::run_job;
-use super::arguments::NodesArguments;
-use super::cluster::JobRunner;
-use super::report::BenchReport;
+use crate::allreduce::nodes::run_job;
+use crate::arguments::NodesArguments;
+use crate::cluster::JobRunner;
+use crate::report::BenchReport;
 
-pub(super) use self::local::self_test;
+pub(crate) use self::local::self_test;
 
 /// Large enough that bandwidth matters more than latency. Baselines depend on it.
 const MESSAGE_BYTES: u64 = 16 << 20;
 
 /// Compares the nodes, and fails if any is weak.
-pub(super) async fn run(arguments: &NodesArguments, runner: &mut JobRunner) -> anyhow::Result<()> {
+pub(crate) async fn run(arguments: &NodesArguments, runner: &mut JobRunner) -> anyhow::Result<()> {
     let weak = find_weak_nodes(arguments, runner).await?;
     if weak.is_empty() {
         return Ok(());

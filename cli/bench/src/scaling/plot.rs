@@ -2,9 +2,9 @@
 //! step, each with a bar per worker count.
 
 use convoy_cli::formatting::{grouped, percent_roughly, rate};
+use convoy_testbed::svg::Svg;
 
 use super::{PARTS, ScalingPoint};
-use crate::svg::Svg;
 
 const PANEL_SIZE: (f64, f64) = (380.0, 220.0);
 const MARGIN: f64 = 40.0;

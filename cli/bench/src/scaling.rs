@@ -12,13 +12,13 @@ use convoy_cli::result_file;
 use convoy_common::spec::JobSpec;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
+use convoy_testbed::statistics::rotation;
 use serde::Serialize;
 use serde_json::json;
 
-use super::arguments::ScalingArguments;
-use super::cluster::{JobRunner, RunningJob, job_nodes};
-use super::report::{BenchReport, table_with_headers};
-use crate::statistics::rotation;
+use crate::arguments::ScalingArguments;
+use crate::cluster::{JobRunner, RunningJob, job_nodes};
+use crate::report::{BenchReport, table_with_headers};
 
 /// The minimum number of steps, for both the warm-up and the measurement.
 const MIN_STEPS: u64 = 3;
@@ -45,7 +45,7 @@ struct ScalingPoint {
 }
 
 /// Measures each worker count, prints a table and writes the requested files.
-pub(super) async fn run(
+pub(crate) async fn run(
     arguments: &ScalingArguments,
     runner: &mut JobRunner,
 ) -> anyhow::Result<()> {

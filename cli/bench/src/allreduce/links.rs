@@ -6,7 +6,7 @@ use std::fmt;
 use convoy_cli::formatting::one_line;
 use serde::Serialize;
 
-use super::super::report::table_with_headers;
+use crate::report::table_with_headers;
 
 /// A node is slow if its best link is below this share of the median node's best link.
 const SLOW_SHARE: f64 = 0.5;

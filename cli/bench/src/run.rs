@@ -1,19 +1,4 @@
-//! `convoy bench`: the benchmarks for cluster operators. Also has the code that they share with the
-//! developer benchmarks in the crate `convoy-bench`.
-//!
-//! The competitors of a benchmark take turns, so that noise on the machine affects them equally. In
-//! comparisons with PyTorch, each competitor is a [`group`] of processes that run either a hidden
-//! `convoy-worker` command or a Python script. Multi-node benchmarks run as jobs on a cluster.
-
-mod allreduce;
-pub mod arguments;
-mod cluster;
-pub mod group;
-mod machine;
-pub mod python;
-pub mod report;
-mod scaling;
-mod weak_nodes;
+//! Runs the benchmark that the command line names.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -22,28 +7,41 @@ use anyhow::{Context, bail};
 use convoy_cli::{Interrupts, block_on};
 use convoy_client::Caller;
 use convoy_output::eprint_line;
+use convoy_testbed::child_process;
 
-use self::arguments::developer::DeveloperBenchmark;
-use self::arguments::{BenchCommand, ClusterArguments};
-use crate::child_process;
+use crate::arguments::developer::DeveloperBenchmark;
+use crate::arguments::{BenchCommand, ClusterArguments};
+use crate::{
+    allreduce, cluster, coordinator, data, goodput, queue, recovery, scaling, spares, train,
+    watchers, weak_nodes,
+};
 
-/// Runs a benchmark on this machine. `run_for_developers` is passed in because its crate depends on
-/// this one.
-pub fn bench(
-    command: &BenchCommand,
-    run_for_developers: fn(&DeveloperBenchmark) -> anyhow::Result<ExitCode>,
-) -> anyhow::Result<ExitCode> {
+/// Runs a benchmark on this machine.
+pub fn bench(command: &BenchCommand) -> anyhow::Result<ExitCode> {
     match command {
         BenchCommand::Allreduce(arguments) => run_until_interrupted(allreduce::run(arguments)),
         BenchCommand::Scaling(_) => bail!("this benchmark needs a cluster"),
         BenchCommand::Nodes(arguments) => run_until_interrupted(weak_nodes::self_test(arguments)),
-        BenchCommand::Developer(benchmark) => run_for_developers(benchmark),
+        BenchCommand::Developer(benchmark) => run_until_interrupted(run_developer(benchmark)),
         BenchCommand::Member(arguments) => Err(child_process::exec_child(&arguments.command)),
     }
 }
 
+async fn run_developer(benchmark: &DeveloperBenchmark) -> anyhow::Result<()> {
+    match benchmark {
+        DeveloperBenchmark::Coordinator(arguments) => coordinator::run(arguments).await,
+        DeveloperBenchmark::Data(arguments) => data::run(arguments).await,
+        DeveloperBenchmark::Goodput(arguments) => goodput::run(arguments).await,
+        DeveloperBenchmark::Queue(arguments) => queue::run(arguments).await,
+        DeveloperBenchmark::Recovery(arguments) => recovery::run(arguments).await,
+        DeveloperBenchmark::Spares(arguments) => spares::run(arguments).await,
+        DeveloperBenchmark::Train(arguments) => train::run(arguments).await,
+        DeveloperBenchmark::Watchers(arguments) => watchers::run(arguments).await,
+    }
+}
+
 /// Runs `measure` until it completes or a signal interrupts it. Leaves no processes behind.
-pub fn run_until_interrupted(
+fn run_until_interrupted(
     measure: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<ExitCode> {
     block_on(async { until_interrupted(measure, &mut Interrupts::listen()?).await })

@@ -56,7 +56,7 @@ fn result_columns(measurement: &Measurement) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::statistics::Spread;
+    use convoy_testbed::statistics::Spread;
 
     fn measurement(name: &'static str, seconds: f64) -> Measurement {
         Measurement::new(name, vec![seconds], 0, 2, 1 << 20)

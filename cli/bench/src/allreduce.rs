@@ -7,19 +7,19 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use convoy_cli::worker_program::WorkerProgram;
 use convoy_output::{eprint_line, print_line};
+use convoy_testbed::statistics::{Spread, median, rotation, slowest};
 use serde::Serialize;
 use serde_json::json;
 
-use super::arguments::AllreduceArguments;
-use super::arguments::sizes::size_text;
-use super::group::{ProcessGroup, TurnResult};
-use super::python::Python;
-use super::report;
-use crate::statistics::{Spread, median, rotation, slowest};
+use crate::arguments::AllreduceArguments;
+use crate::arguments::sizes::size_text;
+use crate::group::{ProcessGroup, TurnResult};
+use crate::python::Python;
+use crate::report;
 
 mod delay;
 mod links;
-pub(super) mod nodes;
+pub(crate) mod nodes;
 mod table;
 
 const SCRIPT: &str = include_str!("allreduce.py");
@@ -67,7 +67,7 @@ struct Measurement {
 }
 
 /// Runs the benchmark, prints the results and writes the JSON report.
-pub(super) async fn run(arguments: &AllreduceArguments) -> anyhow::Result<()> {
+pub(crate) async fn run(arguments: &AllreduceArguments) -> anyhow::Result<()> {
     let (common, delay_ms) = (&arguments.common, arguments.delay_ms);
     let rounds = common.rounds.get();
     let report = match delay_ms.is_some() || arguments.tls {

@@ -7,10 +7,10 @@ use std::fmt;
 
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_documents::baseline::Baseline;
+use convoy_testbed::statistics::median;
 use serde::Serialize;
 
 use super::figures::NodeSpeed;
-use crate::statistics::median;
 
 /// Of two nodes, one may as well be unusually fast, and both share their only link.
 pub(super) const MIN_PEERS: usize = 3;

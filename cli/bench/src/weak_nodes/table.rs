@@ -4,7 +4,7 @@ use convoy_cli::formatting::one_line;
 use convoy_documents::baseline::Baseline;
 
 use super::verdict::{MIN_PEERS, Measure, Verdict};
-use crate::bench::report::table_with_headers;
+use crate::report::table_with_headers;
 
 /// A table of the nodes, followed by the comparisons that could not be made.
 pub(super) fn describe(verdicts: &[Verdict], baseline: Option<&Baseline>) -> String {

@@ -4,7 +4,7 @@ use convoy_common::spec::AllreduceReport;
 
 use super::verdict::{judge, median_node, nodes_to_drain};
 use super::*;
-use crate::bench::allreduce::nodes::JobResults;
+use crate::allreduce::nodes::JobResults;
 
 const MARGINS: Margins = Margins {
     compute_percent: 10,

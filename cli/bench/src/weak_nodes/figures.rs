@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use convoy_common::spec::AllreduceReport;
+use convoy_testbed::statistics::median;
 use serde::Serialize;
 
-use crate::bench::allreduce::nodes::JobResults;
-use crate::statistics::median;
+use crate::allreduce::nodes::JobResults;
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct NodeSpeed {

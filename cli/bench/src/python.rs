@@ -7,19 +7,19 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
 use convoy_output::eprint_line;
+use convoy_testbed::child_process::{KillOnDrop, last_lines, spawner};
 
-use super::arguments::PythonArguments;
-use crate::child_process::{KillOnDrop, last_lines, spawner};
+use crate::arguments::PythonArguments;
 
 /// The version that Convoy links, and therefore the baseline.
-pub(super) const TORCH_VERSION: &str = "2.11.0";
+pub(crate) const TORCH_VERSION: &str = "2.11.0";
 const VENV_DIR: &str = ".tools/bench-venv";
 const PROTOCOL_SCRIPT: &str = include_str!("protocol.py");
 const ENVIRONMENT_SCRIPT: &str = include_str!("environment.py");
 
 /// A Python interpreter with the required PyTorch version.
 #[derive(Clone, Debug)]
-pub struct Python {
+pub(crate) struct Python {
     program: PathBuf,
 }
 
@@ -29,7 +29,7 @@ impl Python {
     ///
     /// # Errors
     /// If the PyTorch version is wrong or the installation fails.
-    pub(super) async fn find(arguments: &PythonArguments) -> anyhow::Result<Option<Self>> {
+    pub(crate) async fn find(arguments: &PythonArguments) -> anyhow::Result<Option<Self>> {
         if arguments.without_python {
             return Ok(None);
         }
@@ -50,7 +50,7 @@ impl Python {
     }
 
     /// A command that runs the source text `script` after the shared protocol code.
-    pub fn command(&self, script: &str) -> Command {
+    pub(crate) fn command(&self, script: &str) -> Command {
         let mut command = Command::new(&self.program);
         // Isolated mode keeps the user's Python settings from affecting the measurement.
         command.args(["-I", "-c"]).arg(Self::with_protocol(script));
@@ -58,22 +58,22 @@ impl Python {
     }
 
     /// A command that runs a file with the output of [`Self::with_protocol`].
-    pub fn command_for_file(&self, script: &Path) -> Command {
+    pub(crate) fn command_for_file(&self, script: &Path) -> Command {
         let mut command = Command::new(&self.program);
         command.arg("-I").arg(script);
         command
     }
 
     /// Prepends `protocol.py`, which all scripts share.
-    pub fn with_protocol(script: &str) -> String {
+    pub(crate) fn with_protocol(script: &str) -> String {
         format!("{PROTOCOL_SCRIPT}{script}")
     }
 
-    pub fn program(&self) -> &Path {
+    pub(crate) fn program(&self) -> &Path {
         &self.program
     }
 
-    pub fn process_name(&self) -> String {
+    pub(crate) fn process_name(&self) -> String {
         let name = self.program.file_name().unwrap_or_default();
         name.to_string_lossy().into_owned()
     }
@@ -83,7 +83,7 @@ impl Python {
     ///
     /// # Errors
     /// If a user-supplied interpreter lacks the package, or the installation fails.
-    pub async fn ensure_package(
+    pub(crate) async fn ensure_package(
         &self,
         (package, version): (&str, &str),
         extra_requirement: &str,
@@ -173,13 +173,13 @@ async fn install_into(folder: &Path, packages: &[&str]) -> anyhow::Result<()> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StderrMode {
+pub(crate) enum StderrMode {
     Inherit,
     Capture,
 }
 
 /// Runs a program to completion and returns its output. Dropping the future kills the program.
-pub async fn run(
+pub(crate) async fn run(
     mut command: Command,
     arguments: &[&str],
     stderr: StderrMode,

@@ -13,16 +13,16 @@ use convoy_common::ids::{Incarnation, WorkerId, WorkerRef};
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::spec::{AllreduceBenchmark, AllreduceReport, JobSpec};
 use convoy_output::{eprint_line, print_line};
+use convoy_testbed::small_job::{SmallJob, SyntheticDataset};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::super::arguments::AllreduceArguments;
-use super::super::arguments::sizes::size_text;
-use super::super::cluster::{JobRunner, RunningJob};
-use super::super::report::BenchReport;
 use super::links::{self, Link};
 use super::{Measurement, Row, table};
-use crate::small_job::{SmallJob, SyntheticDataset};
+use crate::arguments::AllreduceArguments;
+use crate::arguments::sizes::size_text;
+use crate::cluster::{JobRunner, RunningJob};
+use crate::report::BenchReport;
 
 /// How often the log is polled.
 const READ_PERIOD: Duration = Duration::from_millis(250);
@@ -31,7 +31,7 @@ const SHARD_SAMPLES: u32 = 2;
 const IMAGE_SIDE_PX: u32 = 8;
 
 /// Runs the benchmark job, prints the results and writes the JSON report.
-pub(in crate::bench) async fn run(
+pub(crate) async fn run(
     arguments: &AllreduceArguments,
     runner: &mut JobRunner,
 ) -> anyhow::Result<()> {
@@ -93,13 +93,13 @@ pub(in crate::bench) async fn run(
 }
 
 /// What the workers of a benchmark job have measured.
-pub(in crate::bench) struct JobResults {
-    pub(in crate::bench) node_by_rank: BTreeMap<u32, String>,
-    pub(in crate::bench) results: Vec<AllreduceReport>,
+pub(crate) struct JobResults {
+    pub(crate) node_by_rank: BTreeMap<u32, String>,
+    pub(crate) results: Vec<AllreduceReport>,
 }
 
 /// Submits a job that runs `benchmark`, and waits for its results.
-pub(in crate::bench) async fn run_job(
+pub(crate) async fn run_job(
     runner: &mut JobRunner,
     workers: u32,
     benchmark: AllreduceBenchmark,

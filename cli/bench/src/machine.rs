@@ -11,20 +11,20 @@ const BUSY_LOAD: f64 = 0.75;
 
 /// Properties of the machine that affect results.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Machine {
+pub(crate) struct Machine {
     /// The model name in `/proc/cpuinfo`.
-    pub(super) cpu: String,
+    pub(crate) cpu: String,
     /// Cores available to this process and its children; `taskset` limits all competitors equally.
-    pub(super) cores: usize,
+    pub(crate) cores: usize,
     /// The one-minute load average at the start.
-    pub(super) load_before: Option<f64>,
-    pub(super) kernel: String,
+    pub(crate) load_before: Option<f64>,
+    pub(crate) kernel: String,
     /// Start time in UTC.
-    pub(super) date: String,
+    pub(crate) date: String,
 }
 
 impl Machine {
-    pub(super) fn detect() -> Self {
+    pub(crate) fn detect() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         Self {
             cpu: cpu_model(&read("/proc/cpuinfo")),
@@ -39,7 +39,7 @@ impl Machine {
     }
 
     /// A one-line description, with a warning if the machine is busy.
-    pub(super) fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let Self { cpu, cores, .. } = self;
         let cores = convoy_cli::formatting::count(*cores as u64, "core");
         match self.load_before {

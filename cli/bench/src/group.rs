@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use convoy_process::ExitDescription;
+use convoy_testbed::child_process::{KillOnDrop, spawner};
 use futures::future::{join_all, try_join_all};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,8 +22,6 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::pipe::{Receiver, Sender};
 use tokio::time::timeout;
-
-use crate::child_process::{KillOnDrop, spawner};
 
 /// Enough for a result with a few thousand timings.
 const MAX_LINE_BYTES: u64 = 256 << 10;
@@ -35,33 +34,33 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One member's response to a turn.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct TurnResult {
+pub(crate) struct TurnResult {
     /// The duration of each training step, or the total time of all all-reduces.
-    pub seconds: Vec<f64>,
+    pub(crate) seconds: Vec<f64>,
     /// The number of results that differ from the reference.
     #[serde(default)]
-    pub wrong: u64,
+    pub(crate) wrong: u64,
     /// The last loss, which shows whether all competitors train alike.
     #[serde(default)]
-    pub loss: Option<f64>,
+    pub(crate) loss: Option<f64>,
     /// `None` if the competitor does not measure it.
     #[serde(default)]
-    pub parts: Option<StepBreakdown>,
+    pub(crate) parts: Option<StepBreakdown>,
     /// Timed steps that were computed more than once.
     #[serde(default)]
-    pub repeated: u64,
+    pub(crate) repeated: u64,
 }
 
 /// Mean seconds per phase of a step; see `convoy_training::StepTimes`.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
-pub struct StepBreakdown {
+pub(crate) struct StepBreakdown {
     /// Waiting for batches.
-    pub data: f64,
-    pub forward: f64,
-    pub backward: f64,
+    pub(crate) data: f64,
+    pub(crate) forward: f64,
+    pub(crate) backward: f64,
     /// Waiting for reductions that backward did not hide.
-    pub reduction: f64,
-    pub update: f64,
+    pub(crate) reduction: f64,
+    pub(crate) update: f64,
 }
 
 #[derive(Deserialize)]
@@ -75,7 +74,7 @@ struct Ready {
 }
 
 /// The processes of one competitor, in rank order.
-pub struct ProcessGroup {
+pub(crate) struct ProcessGroup {
     name: String,
     members: Vec<RankProcess>,
     metadata: Value,
@@ -83,7 +82,7 @@ pub struct ProcessGroup {
 
 impl ProcessGroup {
     /// Starts `world_size` processes, exchanges their addresses and waits until all are ready.
-    pub async fn start(
+    pub(crate) async fn start(
         name: &str,
         world_size: u32,
         command: impl Fn() -> Command,
@@ -93,7 +92,7 @@ impl ProcessGroup {
 
     /// Like [`Self::start`]. `route` maps a process's address to the address that its peers should
     /// connect to, such as that of a relay.
-    pub(super) async fn start_routed(
+    pub(crate) async fn start_routed(
         name: &str,
         world_size: u32,
         command: impl Fn() -> Command,
@@ -138,17 +137,17 @@ impl ProcessGroup {
     }
 
     /// The group's name and size, and the versions that rank 0 reported.
-    pub fn metadata(&self) -> Value {
+    pub(crate) fn metadata(&self) -> Value {
         json!({ "name": self.name, "processes": self.members.len(), "facts": self.metadata })
     }
 
     /// The process ids, by rank.
-    pub fn pids(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
         self.members.iter().map(|member| member.child.0.pid())
     }
 
     /// Runs one turn on every member and returns the results by rank.
-    pub async fn run_turn(
+    pub(crate) async fn run_turn(
         &mut self,
         turn: &impl Serialize,
         time_limit: Duration,
@@ -177,7 +176,7 @@ impl ProcessGroup {
     }
 
     /// Closes each member's stdin and checks that all exit cleanly.
-    pub async fn shutdown(self) -> anyhow::Result<()> {
+    pub(crate) async fn shutdown(self) -> anyhow::Result<()> {
         let shutdowns = self.members.into_iter().map(RankProcess::shutdown);
         join_all(shutdowns).await.into_iter().collect()
     }

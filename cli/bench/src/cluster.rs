@@ -15,10 +15,10 @@ use convoy_common::spec::JobSpec;
 use convoy_common::worker_stage::WorkerStage;
 use convoy_output::eprint_line;
 use convoy_proto::v1;
+use convoy_testbed::submission::Submission;
 use tokio::time::timeout;
 
-use super::arguments::ClusterArguments;
-use crate::submission::Submission;
+use crate::arguments::ClusterArguments;
 
 /// The reason why a job waits is printed only after this long.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(3);
@@ -29,22 +29,22 @@ const FIT_TIMEOUT: Duration = Duration::from_secs(30);
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs one job at a time, and tracks it so that it can be cleaned up after an interrupt.
-pub(super) struct JobRunner {
-    pub(super) jobs: JobsClient,
-    pub(super) request: JobRequest,
+pub(crate) struct JobRunner {
+    pub(crate) jobs: JobsClient,
+    pub(crate) request: JobRequest,
     caller: Caller,
     submission: Submission,
 }
 
 /// A benchmark job that is still training with its original set of workers (its first generation).
-pub(super) struct RunningJob {
-    pub(super) id: JobId,
-    pub(super) view: v1::JobView,
+pub(crate) struct RunningJob {
+    pub(crate) id: JobId,
+    pub(crate) view: v1::JobView,
     watch: JobWatch,
 }
 
 impl JobRunner {
-    pub(super) fn new(caller: &Caller, arguments: &ClusterArguments) -> Self {
+    pub(crate) fn new(caller: &Caller, arguments: &ClusterArguments) -> Self {
         Self {
             jobs: JobsClient::new(caller.clone()),
             request: JobRequest {
@@ -57,14 +57,14 @@ impl JobRunner {
     }
 
     /// The slots of each node that the job could use, the largest first.
-    pub(super) async fn slots(&self) -> anyhow::Result<Vec<u32>> {
+    pub(crate) async fn slots(&self) -> anyhow::Result<Vec<u32>> {
         let mut slots = Vec::from_iter(self.nodes().await?.iter().map(|node| node.slots));
         slots.sort_unstable_by(|a, b| b.cmp(a));
         Ok(slots)
     }
 
     /// The nodes that the job could use.
-    pub(super) async fn nodes(&self) -> anyhow::Result<Vec<v1::NodeView>> {
+    pub(crate) async fn nodes(&self) -> anyhow::Result<Vec<v1::NodeView>> {
         let usable = |node: &v1::NodeView| {
             let labels = node.labels.clone().into_iter().collect();
             node.lost.is_none() && node.drains.is_none() && self.request.matches(&labels)
@@ -87,7 +87,7 @@ impl JobRunner {
 
     /// Uploads the inputs that the nodes lack. The spec's relative paths are resolved against
     /// `folder`.
-    pub(super) async fn upload_inputs(
+    pub(crate) async fn upload_inputs(
         &self,
         spec: &mut JobSpec,
         folder: &Path,
@@ -105,7 +105,7 @@ impl JobRunner {
     }
 
     /// Submits a job, and waits until it trains or has finished.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         &mut self,
         spec: &JobSpec,
         workers: u32,
@@ -149,7 +149,7 @@ impl JobRunner {
 
     /// Cancels the current job, if any, and deletes its files. A failed job's files are kept for
     /// their logs.
-    pub(super) async fn clean_up(&mut self) {
+    pub(crate) async fn clean_up(&mut self) {
         let Ok(Some(job)) = self.submission.job().await else {
             return;
         };
@@ -198,7 +198,7 @@ impl JobRunner {
 }
 
 impl RunningJob {
-    pub(super) fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.view.state() == v1::JobState::Finished
     }
 
@@ -207,7 +207,7 @@ impl RunningJob {
     /// # Errors
     /// Fails if the job stopped without finishing, or if its set of workers changed: the timings
     /// would then not be for the requested workers.
-    pub(super) async fn next(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn next(&mut self) -> anyhow::Result<()> {
         self.view = self
             .watch
             .next()
@@ -233,7 +233,7 @@ impl RunningJob {
 }
 
 /// The nodes that the job's workers run on.
-pub(super) fn job_nodes(view: &v1::JobView) -> std::collections::BTreeSet<&str> {
+pub(crate) fn job_nodes(view: &v1::JobView) -> std::collections::BTreeSet<&str> {
     view.workers
         .iter()
         .map(|worker| worker.node_id.as_str())

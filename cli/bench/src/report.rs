@@ -9,12 +9,12 @@ use convoy_cli::result_file;
 use convoy_output::{eprint_line, print_line};
 use serde_json::{Value, json};
 
-use super::arguments::{CommonArguments, FileArguments};
-use super::machine::Machine;
-use super::python::{Python, TORCH_VERSION};
+use crate::arguments::{CommonArguments, FileArguments};
+use crate::machine::Machine;
+use crate::python::{Python, TORCH_VERSION};
 
 /// The environment of a running benchmark, and where its results go.
-pub struct BenchReport {
+pub(crate) struct BenchReport {
     /// None for a benchmark on other machines.
     machine: Option<Machine>,
     python: Option<Python>,
@@ -24,14 +24,14 @@ pub struct BenchReport {
 
 impl BenchReport {
     /// Inspects the machine, finds Python, and checks that the `--json` file is writable.
-    pub async fn start(arguments: &CommonArguments) -> anyhow::Result<Self> {
+    pub(crate) async fn start(arguments: &CommonArguments) -> anyhow::Result<Self> {
         let mut report = Self::without_python(arguments.rounds.get(), &arguments.file)?;
         report.python = Python::find(&arguments.python).await?;
         Ok(report)
     }
 
     /// Like [`Self::start`], for benchmarks without Python baselines.
-    pub fn without_python(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
+    pub(crate) fn without_python(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
         let mut report = Self::for_cluster(rounds, file)?;
         let machine = Machine::detect();
         eprint_line(machine.summary());
@@ -40,7 +40,7 @@ impl BenchReport {
     }
 
     /// For benchmarks on other machines: only checks that the `--json` file is writable.
-    pub(super) fn for_cluster(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
+    pub(crate) fn for_cluster(rounds: u32, file: &FileArguments) -> anyhow::Result<Self> {
         let file = file.json.clone();
         if let Some(file) = &file {
             result_file::check("--json", file)?;
@@ -54,12 +54,12 @@ impl BenchReport {
     }
 
     /// `None` if Python baselines are disabled.
-    pub fn python(&self) -> Option<&Python> {
+    pub(crate) fn python(&self) -> Option<&Python> {
         self.python.as_ref()
     }
 
     /// Writes `results`, machine details and versions to the `--json` file, if one was requested.
-    pub fn write(&self, mut results: Value) -> anyhow::Result<()> {
+    pub(crate) fn write(&self, mut results: Value) -> anyhow::Result<()> {
         let Some(file) = &self.file else {
             return Ok(());
         };
@@ -75,7 +75,7 @@ impl BenchReport {
     }
 }
 
-pub fn table_with_headers(headers: &[&str]) -> Table {
+pub(crate) fn table_with_headers(headers: &[&str]) -> Table {
     let mut table = Table::new();
     table
         .load_style(UTF8_FULL_CONDENSED)
