@@ -10,6 +10,12 @@ import { recordPage } from './page_log.js';
 
 const NAMES = ['chromium', 'chromium-browser', 'google-chrome', 'google-chrome-stable'];
 
+/**
+ * The limit of each wait, which only ends a test that hangs. Playwright's own 30 s are too few: beside
+ * the other suites, a page can take ten times as long as on an idle machine.
+ */
+const WAIT_TIMEOUT_MS = 300_000;
+
 /** The widths that pages are made for, in CSS pixels. */
 export const SIZES = { narrow: { width: 360, height: 780 }, wide: { width: 1440, height: 900 } };
 
@@ -33,6 +39,7 @@ function isProgram(path) {
 /** A new page with `troubles`: what its console complained of, errors that nobody caught, and requests that failed or left for another host. */
 export async function openPage(browser, address, options = {}) {
   const context = await browser.newContext({ baseURL: address, viewport: SIZES.wide, ...options });
+  context.setDefaultTimeout(WAIT_TIMEOUT_MS);
   const page = await context.newPage();
   recordPage(page);
   await capturePointerOnPress(page);
