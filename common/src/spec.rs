@@ -300,7 +300,7 @@ impl JobSpec {
     #[must_use]
     pub fn runs_trainer_loop(&self) -> bool {
         let python = self.python.as_ref();
-        python.is_some_and(|python| python.main && python.form == ScriptForm::Step)
+        python.is_some_and(|python| python.main)
     }
 
     /// The files of `[data]`; `None` if a script loads its own data.

@@ -1,5 +1,4 @@
 //! Runs of scripts that a release paused continue, and end as the release's finished runs did.
-//! Those that today's rules refuse keep their weights.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -13,9 +12,7 @@ use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
 use serde_json::Value;
 
 use crate::buckets::{convoy_with_bucket, upload};
-use crate::release::{
-    Release, convoy_command, convoy_in, convoy_json, metric_rows, read_json, stdout,
-};
+use crate::release::{Release, convoy_command, convoy_json, metric_rows, read_json, stdout};
 
 /// Another CPU or torch rounds differently. A lost part of the state changes the curves far more.
 const CURVE_TOLERANCE: f64 = 1e-4;
@@ -66,7 +63,7 @@ pub(crate) const SYNC_BATCH_NORM: StoredScript = StoredScript {
     paused_step: 12,
 };
 
-/// Of edition 1, which imitated a Trainer whose own loop it now needs.
+/// Of edition 1, with a data shard for each accumulated batch.
 const IMITATED_LIGHTNING: StoredScript = StoredScript {
     release: Release("ef832ff"),
     name: "lightning",
@@ -103,9 +100,17 @@ const STREAMED: StoredScript = StoredScript {
     paused_step: 10,
 };
 
-pub(crate) const LIGHTNING_LOSS: StoredScript = StoredScript {
-    release: Release("a53e51e"),
+/// Its state is migrated to the real Trainer, whose dropout then draws other masks.
+const LIGHTNING_LOSS: StoredScript = StoredScript {
     name: "lightning-loss",
+    curves: &["learning_rate"],
+    paused_step: 16,
+    ..LIGHTNING_STEP
+};
+
+pub(crate) const LIGHTNING_STEP: StoredScript = StoredScript {
+    release: Release("a53e51e"),
+    name: "lightning-step",
     packages: EXAMPLE_PACKAGES,
     curves: &[
         "train/loss",
@@ -113,16 +118,10 @@ pub(crate) const LIGHTNING_LOSS: StoredScript = StoredScript {
         "validation/loss",
         "learning_rate",
     ],
-    paused_step: 16,
-};
-
-pub(crate) const LIGHTNING_STEP: StoredScript = StoredScript {
-    name: "lightning-step",
     paused_step: 18,
-    ..LIGHTNING_LOSS
 };
 
-pub(crate) const HUGGING_FACE_LOSS: StoredScript = StoredScript {
+const HUGGING_FACE_LOSS: StoredScript = StoredScript {
     release: Release("a53e51e"),
     name: "hugging-face-loss",
     packages: &["trainer-packages", "example-packages", "torchvision"],
@@ -170,33 +169,6 @@ impl StoredScript {
         let name = self.name;
         let resume = format!("run train.toml --workers 1 --resume={name}-2 --summary summary.json");
         convoy_command(project, &resume)
-    }
-
-    fn assert_paused_run_is_refused_and_keeps_its_weights(&self, reason: &str) {
-        let Some(variables) = self.variables() else {
-            return;
-        };
-        let (stored, name) = (self.release.unpack(), self.name);
-        let project = stored.path().join(name);
-        let output = self
-            .resume_command(&project)
-            .envs(variables)
-            .output()
-            .unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(!output.status.success() && text.contains(reason), "{text}");
-
-        let finished = self.finished_summary(stored.path());
-        let paused = format!(
-            "checkpoints/{name}-2/step-{:08}/manifest.json",
-            self.paused_step
-        );
-        for (number, record) in [(1, finished), (2, read_json(&project.join(paused)))] {
-            let fetch = format!("fetch {name}-{number} --work-dir .convoy");
-            let text = convoy_in(&project, &fetch);
-            let weights = record["weights_sha256"].as_str().unwrap();
-            assert!(text.contains(weights), "{text}");
-        }
     }
 
     fn assert_paused_run_continues(&self) {
@@ -323,9 +295,9 @@ fn long_last_paused_hugging_face_scripts_end_as_the_finished_ones() {
 
 #[test]
 #[ignore = "needs more packages"]
-fn long_imitated_trainers_of_edition_1_are_refused_with_the_reason_and_keep_their_weights() {
-    IMITATED_LIGHTNING.assert_paused_run_is_refused_and_keeps_its_weights("has BatchNorm");
-    IMITATED_HUGGING_FACE.assert_paused_run_is_refused_and_keeps_its_weights("a per-token loss");
+fn long_imitated_trainers_of_edition_1_continue_with_the_real_ones() {
+    IMITATED_LIGHTNING.assert_paused_run_continues();
+    IMITATED_HUGGING_FACE.assert_paused_run_continues();
 }
 
 #[test]

@@ -15,10 +15,7 @@ use harness::{Run, TestBench, TestFolder};
 use crate::buckets::{STREAMED_SPEC, upload};
 use crate::programs::{CURRENT, RELEASED, libtorch_variable};
 use crate::release::{Release, read_json, repository, stdout};
-use crate::scripts::{
-    HUGGING_FACE_LOSS, HUGGING_FACE_STEP, LIGHTNING_LOSS, LIGHTNING_STEP, RANKS, SYNC_BATCH_NORM,
-    StoredScript,
-};
+use crate::scripts::{HUGGING_FACE_STEP, LIGHTNING_STEP, RANKS, SYNC_BATCH_NORM, StoredScript};
 
 type Variables = BTreeMap<String, OsString>;
 
@@ -202,12 +199,7 @@ fn long_scripts_with_ranks_end_with_the_released_weights() {
 #[test]
 #[ignore = "builds the last release"]
 fn long_trainer_scripts_end_with_the_released_weights() {
-    for script in [
-        LIGHTNING_LOSS,
-        LIGHTNING_STEP,
-        HUGGING_FACE_LOSS,
-        HUGGING_FACE_STEP,
-    ] {
+    for script in [LIGHTNING_STEP, HUGGING_FACE_STEP] {
         assert_stored_script_ends_with_the_released_weights(&script);
     }
 }

@@ -209,7 +209,7 @@ def evaluate(model, batch, progress):
 }
 
 /// A job of `failing_trainer.py`, whose datasets are on the GPU.
-fn trainer_job(flags: &str, fault: &str) -> Option<(ScriptJob, Gpus)> {
+fn trainer_job(fault: &str) -> Option<(ScriptJob, Gpus)> {
     let mut job = ScriptJob::new(include_str!("failing_trainer.py"))?;
     // A machine with real GPUs has Lightning itself.
     if real_gpu_count().is_none() {
@@ -217,7 +217,7 @@ fn trainer_job(flags: &str, fault: &str) -> Option<(ScriptJob, Gpus)> {
     }
     let (job, gpus) = on_gpus(Some(job))?;
     std::fs::remove_file(job.path("train.toml")).unwrap();
-    let line = format!("new train.py --gpus --workers 1 {flags} -- {fault}");
+    let line = format!("new train.py --gpus --workers 1 -- {fault}");
     job.expect(&line, 0, &[]);
     Some((job, gpus))
 }
@@ -225,7 +225,7 @@ fn trainer_job(flags: &str, fault: &str) -> Option<(ScriptJob, Gpus)> {
 #[test]
 #[ignore = "needs more packages"]
 fn long_trainer_with_a_label_out_of_range_fails_at_once() {
-    if let Some((job, _gpus)) = trainer_job("--set python.form=loss", "label") {
+    if let Some((job, _gpus)) = trainer_job("label") {
         assert_label_fails_at_once(&job, 1, IN_STEP);
     }
 }
@@ -233,7 +233,7 @@ fn long_trainer_with_a_label_out_of_range_fails_at_once() {
 #[test]
 #[ignore = "needs more packages"]
 fn long_trainer_without_memory_in_validation_names_the_step() {
-    if let Some((job, _gpus)) = trainer_job("--set python.form=step", "memory") {
+    if let Some((job, _gpus)) = trainer_job("memory") {
         assert_memory_runs_out(&job, 1, "step 10");
     }
 }

@@ -253,7 +253,7 @@ fn failed_check_is_shown_and_no_spec_is_written() {
 }
 
 #[test]
-fn new_starts_python_once_and_chooses_the_keys_afresh_for_another_form() {
+fn new_starts_python_once_and_chooses_the_keys_afresh_for_a_trainer() {
     let needing = |keys: &[(&str, &str)]| {
         let keys = keys.iter();
         let report = ScriptReport {
@@ -270,23 +270,21 @@ fn new_starts_python_once_and_chooses_the_keys_afresh_for_another_form() {
         r#"echo $server >> servers.txt
         case $flags in
         *python.main*) echo '{}' ;;
-        *python.form*python.clip_norm*) echo '{}' ;;
-        *python.form*) echo '{}' ;;
+        *checkpoints.keep_every*) echo '{}' ;;
         *) echo '{}' ;;
         esac > "$report""#,
         needing(&[("python.main", "true"), ("training.seed", "1")]),
-        needing(&[("python.clip_norm", "1.0"), ("training.data_shards", "8")]),
-        needing(&[("python.form", "\"step\""), ("training.patience", "2")]),
         needing(&[
             ("checkpoints.keep_best", "3"),
             ("checkpoints.keep_every", "2")
         ]),
+        needing(&[]),
     ));
     let text = project.expect("new train.py", 0, "the rest of the script");
-    assert!(!text.contains("clip_norm"), "{text}");
+    assert!(!text.contains("training.seed"), "{text}");
     let spec = JobSpec::parse(&project.spec_text(), "train.toml").unwrap();
     assert_eq!(spec.data_shards(), 1);
-    assert_eq!(spec.training.patience, None);
+    assert!(spec.has_short_last_batch());
     assert_eq!(spec.checkpoints.keep_best, Some(3));
     assert_eq!(spec.checkpoints.keep_every, Some(2));
     let servers = fs::read_to_string(project.dir.path().join("servers.txt")).unwrap();

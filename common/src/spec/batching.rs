@@ -1,6 +1,6 @@
 //! Derives from a job spec how its samples are divided into batches.
 
-use super::JobSpec;
+use super::{JobSpec, PythonSpec};
 use crate::partition::MIN_SHARD_SAMPLES;
 use crate::sample_plan::Batching;
 
@@ -9,7 +9,18 @@ impl JobSpec {
     /// unless the job [has a short last batch](Self::has_short_last_batch).
     #[must_use]
     pub fn has_equal_shards(&self) -> bool {
-        self.training.drop_last || self.has_ranks() || self.has_sampler()
+        let asks_for_ranks = self.python.as_ref().is_some_and(PythonSpec::asks_for_ranks);
+        self.training.drop_last
+            || asks_for_ranks
+            || self.has_sampler()
+            || self.has_batches_of_trainer()
+    }
+
+    /// Whether the job takes the batches that its Trainer would. `python.main` alone does not imply
+    /// that, since the order of a stored job's samples follows from its spec and must not change.
+    fn has_batches_of_trainer(&self) -> bool {
+        let asks_for_ranks = self.python.as_ref().is_some_and(PythonSpec::asks_for_ranks);
+        self.runs_trainer_loop() && (self.training.short_last_batch || asks_for_ranks)
     }
 
     /// Whether the plan covers all that a script's sampler draws, and not only its full batches.
@@ -21,7 +32,7 @@ impl JobSpec {
             && training.steps.is_none()
             && self.python.is_some()
             && !self.has_decode();
-        is_requested || self.runs_trainer_loop()
+        is_requested || self.has_batches_of_trainer()
     }
 
     /// Whether a pass ends with a batch of the remaining samples, as that of a `DataLoader` does.

@@ -45,7 +45,8 @@ pub struct PythonSpec {
     #[garde(length(max = MAX_ARGUMENTS))]
     pub arguments: Vec<String>,
     /// Run the script as `__main__`, and take over where it calls `train()` of a Hugging Face
-    /// `Trainer` or `fit()` of a Lightning `Trainer`.
+    /// `Trainer` or `fit()` of a Lightning `Trainer`. Each data shard is then a rank with a copy of
+    /// that Trainer.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
@@ -66,13 +67,13 @@ pub struct PythonSpec {
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub load_best: bool,
-    /// The functions with which the script trains.
+    /// The functions with which the script trains. A script with `main` has none of them.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
     pub form: ScriptForm,
     /// Make each data shard a rank of `torch.distributed`, so that collectives and `SyncBatchNorm`
-    /// see the whole batch. The form `"step"` implies this.
+    /// see the whole batch. `main` and the form `"step"` imply this.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]
@@ -110,7 +111,7 @@ pub enum ScriptForm {
     /// `model()`, `optimizer()` and `loss()`. Convoy runs the backward pass and the update.
     #[default]
     Loss,
-    /// `setup()` and `step()`, the body of a DDP loop; or a Trainer's own loop, with its callbacks.
+    /// `setup()` and `step()`, the body of a DDP loop.
     Step,
 }
 
@@ -119,6 +120,11 @@ impl PythonSpec {
     /// the script's state.
     #[must_use]
     pub fn has_ranks(&self) -> bool {
+        self.main || self.asks_for_ranks()
+    }
+
+    /// Whether a key other than `main` gives the job ranks.
+    pub(super) fn asks_for_ranks(&self) -> bool {
         self.ranks || self.form == ScriptForm::Step
     }
 

@@ -70,8 +70,8 @@ pub struct TrainingSpec {
     #[garde(skip)]
     pub drop_last: bool,
     /// Give a script full batches and a short last one, as a `DataLoader` does, instead of
-    /// spreading an epoch's samples evenly over its steps. It has no effect with `drop_last`,
-    /// `steps` or raw data. A Trainer's own loop always gets such batches.
+    /// spreading an epoch's samples evenly over its steps. It has no effect with `drop_last`, nor
+    /// with `steps` or raw data unless `python.main` is set.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(!skip_serializing_if)]
     #[garde(skip)]

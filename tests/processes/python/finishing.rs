@@ -115,7 +115,7 @@ fn long_rest_survives_an_upgrade_during_training_and_keeps_the_jobs_output_files
     fs::copy(&program, job.path("data/convoy")).unwrap();
     symlink(&program, job.path("data/upgrade")).unwrap();
     job.run_python(&format!(
-        "import os; os.execv('data/convoy', 'convoy {RUN} --set python.form=step'.split())"
+        "import os; os.execv('data/convoy', 'convoy {RUN}'.split())"
     ));
     assert!(!job.path("data/upgrade").exists());
     let read = |file| fs::read_to_string(job.path(file)).unwrap();
@@ -175,8 +175,7 @@ fn long_submitted_script_is_finished_on_this_machine_with_the_weights_of_its_end
     let folder = site.laptop().join("project");
     fs::create_dir(&folder).unwrap();
     fs::copy(job.path("train.py"), folder.join("train.py")).unwrap();
-    let spec = SPEC.replace("main = true", "main = true\nform = 'step'");
-    let spec = format!("{spec}[env]\nPYTHONPATH = '{packages}'\n");
+    let spec = format!("{SPEC}[env]\nPYTHONPATH = '{packages}'\n");
     fs::write(folder.join("train.toml"), spec).unwrap();
     let expect = |arguments: &str, phrase: &str| {
         let output = site.command(arguments).output().unwrap();

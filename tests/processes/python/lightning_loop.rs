@@ -31,7 +31,7 @@ fn long_lightning_script_with_fine_tuning_and_ema_is_unchanged_by_kills_and_a_pa
     let new = "new train.py --workers 3 --set training.global_batch=12";
     job.expect(new, 0, &[]);
     let spec = fs::read_to_string(job.path("train.toml")).unwrap();
-    for line in ["form = \"step\"", "global_batch = 12\n", "data_shards = 3 "] {
+    for line in ["main = true", "global_batch = 12\n", "data_shards = 3 "] {
         assert!(spec.contains(&format!("\n{line}")), "{line}:\n{spec}");
     }
     let summary = job.assert_faults_change_nothing("");

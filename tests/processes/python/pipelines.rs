@@ -8,8 +8,6 @@ const OWN_EPOCHS: &str = "
 def training():
     batches = samples('data/train-{0..3}.tar', resampled=True).map_tuple(add_noise).batched(8)
     return wds.WebLoader(batches, batch_size=None).with_epoch(4)";
-const CALLBACK: &str = "from lightning.pytorch.callbacks import LambdaCallback
-OPTIONS['callbacks'] += [LambdaCallback(on_train_epoch_end=lambda *_: None)]";
 
 /// The job of the Lightning script with `code`, and the spec that `convoy new` writes for it.
 fn lightning_job(code: &str) -> Option<(ScriptJob, String)> {
@@ -44,7 +42,7 @@ fn long_lightning_script_streams_its_webdataset_pipelines_unchanged() {
     let Some((job, spec)) = lightning_job("") else {
         return;
     };
-    for text in ["train-{0..3}.tar", "test-0.tar", "\nepochs = 3 "] {
+    for text in ["train-{0..3}.tar", "\nepochs = 3 "] {
         assert!(spec.contains(text), "{text}:\n{spec}");
     }
     assert_kill_changes_nothing(&job, "18 steps, 3 epochs, rate 0.0125");
@@ -53,11 +51,9 @@ fn long_lightning_script_streams_its_webdataset_pipelines_unchanged() {
 #[test]
 #[ignore = "needs more packages"]
 fn long_trainer_loop_keeps_the_epochs_of_a_resampled_pipeline() {
-    let Some((job, spec)) = lightning_job(&format!("{OWN_EPOCHS}\n{CALLBACK}")) else {
+    let Some((job, spec)) = lightning_job(OWN_EPOCHS) else {
         return;
     };
-    for text in ["\nform = \"step\" ", "\nsteps = 12 "] {
-        assert!(spec.contains(text), "{text}:\n{spec}");
-    }
+    assert!(spec.contains("\nsteps = 12 "), "{spec}");
     assert_kill_changes_nothing(&job, "12 steps, 3 epochs, rate 0.0125");
 }

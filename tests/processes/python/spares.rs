@@ -1,8 +1,7 @@
 //! Spares of Python jobs: they hold the state without calling `loss`, and hidden state is noticed.
 
-use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
+use harness::python::ScriptJob;
 
-use super::frameworks::WITHOUT_TRAINER;
 use super::rules::{assert_script_is_blamed, job_with};
 
 #[test]
@@ -49,30 +48,6 @@ fn long_spare_takes_over_from_the_only_worker_in_fast_mode() {
     assert_eq!(summary["goodput"]["rework_seconds"], 0.0, "{summary:#}");
     job.assert_spares_agreed(2);
     job.expect("audit train-1", 0, &["exactly once"]);
-}
-
-#[test]
-#[ignore = "needs more packages"]
-fn long_schedule_of_a_spare_sees_the_step_of_the_lightning_trainer() {
-    let code = "
-def configure_optimizers(self):
-    sgd = torch.optim.SGD(self.parameters(), 0.1)
-    decay = torch.optim.lr_scheduler.LambdaLR(sgd, lambda _: 1 / (1 + self.global_step))
-    return [sgd], [{'scheduler': decay, 'interval': 'step'}]
-Module.configure_optimizers = configure_optimizers
-def training_step(self, batch, batch_idx):
-    spares.on_loss()
-    return nn.functional.cross_entropy(self.layer(batch[0]), batch[1])
-Module.training_step = training_step";
-    let job = ScriptJob::new(&format!("{}\n{code}\n", include_str!("lightning_hooks.py")));
-    if let Some(job) = job.and_then(|job| job.with_packages(EXAMPLE_PACKAGES)) {
-        job.train(&format!(
-            "--workers 1 {WITHOUT_TRAINER} {} --set training.epochs=100 \
-             --set checkpoints.every_epochs=100",
-            job.await_spares(1)
-        ));
-        job.assert_spares_agreed(1);
-    }
 }
 
 #[test]

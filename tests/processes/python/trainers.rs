@@ -51,16 +51,20 @@ fn long_hugging_face_script_runs_unchanged_with_the_results_of_its_trainer() {
          --metric_for_best_model first_logit --greater_is_better false --seed 5";
     let lines = [
         "main = true",
-        "clip_norm = 0.05",
         "epochs = 6",
         "global_batch = 16",
-        "data_shards = 2",
+        "data_shards = 1",
         "seed = 5",
-        "patience = 50",
         "best_by = \"first_logit\"",
         "best_is = \"lowest\"",
     ];
     write_spec(&job, arguments, &lines);
+    // Earlier releases gave each accumulated batch a data shard, and copied more keys.
+    let spec = fs::read_to_string(job.path("train.toml")).unwrap();
+    let earlier_spec = spec
+        .replace("data_shards = 1 ", "patience = 50\ndata_shards = 2 ")
+        .replace("main = true ", "clip_norm = 0.05\nmain = true ");
+    job.write("train.toml", &earlier_spec);
     let run = "run train.toml --workers 1 --summary summary.json";
     let text = job.expect(run, 0, &["the rest of the script"]);
     for false_warning in ["but the spec", "is not saved in checkpoints", "not run"] {
@@ -85,21 +89,20 @@ fn long_lightning_script_with_a_trainer_in_main_gets_the_weights_of_that_trainer
     let by_epochs = [
         "epochs = 3",
         "global_batch = 6",
-        "clip_norm = 0.5",
-        "patience = 20",
+        "short_last_batch = true",
         "best_by = \"val_error\"",
         "best_is = \"lowest\"",
     ];
-    let by_steps = ["form = \"step\"", "steps = 10", "evaluate_every_steps = 2"];
-    for (arguments, lines, workers) in [
-        ("--lr 0.1 --only-stopper", &by_epochs[..], 2),
-        ("--lr 0.1 --max-steps 10 --check-every 4", &by_steps, 1),
+    let by_steps = ["steps = 10", "evaluate_every_steps = 2"];
+    for (arguments, lines) in [
+        ("--lr 0.1 --only-stopper", &by_epochs[..]),
+        ("--lr 0.1 --max-steps 10 --check-every 4", &by_steps),
     ] {
         let Some(job) = lightning_job() else {
             return;
         };
         write_spec(&job, arguments, lines);
-        let text = job.expect(&format!("run train.toml --workers {workers}"), 0, &[]);
+        let text = job.expect("run train.toml --workers 1", 0, &[]);
         assert!(!text.contains("but the spec"), "{text}");
         job.expect("fetch train-1 --out model.safetensors", 0, &[]);
         compare_with_trainer(&job, arguments);

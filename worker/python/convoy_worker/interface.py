@@ -10,7 +10,7 @@ from convoy_worker.diagnostics import check_output
 from convoy_worker.diagnostics.checks import Checks
 from convoy_worker.diagnostics.profiler import Profiler
 from convoy_worker.diagnostics.trial import Trial
-from convoy_worker.frameworks.selection import adapt
+from convoy_worker.frameworks.selection import adapt, needs_default_trainer
 from convoy_worker.loss.checks import LossChecks
 from convoy_worker.loss.replica import LossReplica
 from convoy_worker.ranks.checks import RankChecks
@@ -40,8 +40,20 @@ def import_script(
     if raw_samples:
         spec["data"]["samples"] = raw_samples
     replica_type = RankReplica if has_ranks else LossReplica
-    replica = replica_type(spec, on_gpu, classes, data_shards, adapt)
+    replica = replica_type(spec, on_gpu, classes, data_shards)
+    if isinstance(replica, LossReplica) and needs_default_trainer(replica.script):
+        replica = with_ranks(replica)
+    replica.open_data(adapt)
     check_output.end_import()
+    return replica
+
+
+def with_ranks(imported: LossReplica) -> RankReplica:
+    """Replaces a replica that has only imported its script, which must not be imported again."""
+    imported.leave_world()
+    replica = RankReplica.__new__(RankReplica)
+    vars(replica).update(vars(imported))
+    replica.join_world(imported.script.path)
     return replica
 
 

@@ -95,7 +95,7 @@ impl ScriptEngine {
         let load = |step| self.load_source(StepIndex(step), ShardIndex(0));
         let (versions, results) = self.checks.check_start(load(0)?, load(1)?, load(0)?)?;
         let mut max_shards = None;
-        if self.spec.has_ranks() {
+        if self.has_ranks {
             max_shards = self.checks.plan_memory(load(0)?)?;
             self.check_ranks(StepIndex(0))?;
             self.checks.reset_baseline()?;
@@ -125,7 +125,7 @@ impl ScriptEngine {
     }
 
     fn numerics_version(&self) -> String {
-        if self.spec.has_decode() && !self.spec.has_ranks() {
+        if self.spec.has_decode() && !self.has_ranks {
             format!("{NUMERICS_VERSION}, decode step {DECODE_STEP_VERSION}")
         } else {
             NUMERICS_VERSION.to_string()
@@ -172,7 +172,7 @@ impl ScriptEngine {
         step: StepIndex,
         group: &Group<'_>,
     ) -> Result<(), EngineError> {
-        if self.spec.has_ranks() {
+        if self.has_ranks {
             self.checks.compare_own_ranks()?;
         }
         if group.world == 1 {
@@ -185,7 +185,7 @@ impl ScriptEngine {
             return Ok(());
         }
         let drifts = self.gather_drift(group)?;
-        if self.spec.has_ranks() {
+        if self.has_ranks {
             // Check first whether the script itself makes its ranks diverge.
             self.check_ranks(self.latest_request(step).step)?;
         } else if group.shards.is_empty() {
@@ -306,7 +306,7 @@ impl ScriptEngine {
             return Ok(None);
         };
         self.check_drift(step)?;
-        if self.spec.has_ranks() {
+        if self.has_ranks {
             // A probe would make the other members build rank 0's replica.
             return Ok(None);
         }

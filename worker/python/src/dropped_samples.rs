@@ -53,14 +53,14 @@ impl RawSource {
     pub(crate) fn account_for_drops(&self, mut batch: Batch) -> Result<Batch, EngineError> {
         self.keep_decoded_rows(&mut batch)?;
         let is_usable = batch.kept_samples() > 0;
-        if is_usable && !self.spec.has_ranks() && batch.request == self.first_request() {
+        if is_usable && batch.request == self.first_request() && !self.replica.has_ranks()? {
             // The startup check loads this batch, so later steps need not download it again.
             self.weightless_substitute.get_or_init(|| batch.clone());
         }
         if is_usable || batch.request.split != Split::Train {
             return Ok(batch);
         }
-        let substitute = match self.spec.has_ranks() {
+        let substitute = match self.replica.has_ranks()? {
             true => self.trained_substitute(&batch.request)?,
             false => self.weightless_substitute()?,
         };

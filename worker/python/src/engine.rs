@@ -52,6 +52,8 @@ use crate::tensor::TensorBuffer;
 pub(crate) struct ScriptEngine {
     pub(crate) spec: Arc<JobSpec>,
     pub(crate) on_gpu: bool,
+    /// As in the spec, except that a `LightningModule` without `fit()` has ranks in any case.
+    pub(crate) has_ranks: bool,
     pub(crate) plan: JobPlan,
     pub(crate) dataset: Fingerprint,
     pub(crate) replica: Arc<Replica>,
@@ -97,7 +99,7 @@ pub(crate) struct ScriptEngine {
 impl ScriptEngine {
     fn set_reducer(&mut self, reducer: Arc<dyn Reducer>) {
         self.reducer = reducer;
-        if !self.spec.runs_trainer_loop() {
+        if !self.spec.runs_trainer_loop() && !self.validates_in_steps {
             return;
         }
         // Nothing is submitted through this link, so its tag is unused.
@@ -121,7 +123,7 @@ impl Engine for ScriptEngine {
         &mut self,
         has_spares: bool,
     ) -> Result<Vec<SharedReduction>, EngineError> {
-        if !self.spec.has_ranks() {
+        if !self.has_ranks {
             self.buckets = GradientBuckets::arrange(&self.replica)?;
         }
         let len = self.state.magnitudes.len() + if has_spares { self.flag_count } else { 0 };
@@ -170,7 +172,7 @@ impl Engine for ScriptEngine {
     }
 
     fn prefetch(&mut self, shards: &[ShardIndex], start: Position) -> Result<(), EngineError> {
-        self.loaded_shards = if self.spec.has_ranks() {
+        self.loaded_shards = if self.has_ranks {
             computed_shards(shards).to_vec()
         } else {
             shards.to_vec()
@@ -180,7 +182,7 @@ impl Engine for ScriptEngine {
 
     fn step(&mut self, request: StepRequest) -> Result<StepReport, EngineError> {
         self.latest.is_rolled_back = false;
-        let result = if self.spec.has_ranks() {
+        let result = if self.has_ranks {
             self.train_ranks(request)
         } else {
             self.train_step(request)
@@ -300,8 +302,8 @@ impl Engine for ScriptEngine {
     fn start_profile(&mut self, detail: ProfileDetail) -> Result<(), EngineError> {
         let with_shapes = detail == ProfileDetail::Full;
         let max_seconds = (detail == ProfileDetail::Limited).then_some(MAX_SECONDS);
-        let has_ranks = self.spec.has_ranks();
-        let profiler = calls::start_profiler(self.on_gpu, has_ranks, with_shapes, max_seconds)?;
+        let profiler =
+            calls::start_profiler(self.on_gpu, self.has_ranks, with_shapes, max_seconds)?;
         self.profiler = Some(profiler);
         Ok(())
     }

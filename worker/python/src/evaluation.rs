@@ -39,15 +39,7 @@ impl ScriptEngine {
         } else if let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
             // Hash the training state, to check afterwards that evaluating did not change it.
             let state = self.checks.state_digests()?;
-            results = match self.evaluate_alone([Ok(batch)]) {
-                // A metric that is computed from all outputs may fail on a single batch, which can
-                // lack some classes. In that case, retry with the whole validation set.
-                Err(_) if self.replica.summarizes_outputs()? => {
-                    let requests = self.validation_requests();
-                    self.evaluate_alone(requests.map(|request| self.batches.load(request)))?
-                }
-                results => results?,
-            };
+            results = self.evaluate_alone(&batch)?;
             self.checks.require_unchanged(state, "evaluate")?;
         }
         // Called only as a check: it fails if the accuracy is not between 0 and 1.
@@ -64,16 +56,10 @@ impl ScriptEngine {
         Ok(names)
     }
 
-    /// Evaluates `batches` on this worker only, without communicating with the group.
-    fn evaluate_alone(
-        &self,
-        batches: impl IntoIterator<Item = Result<Batch, EngineError>>,
-    ) -> Result<NamedValues, EngineError> {
+    /// Evaluates `batch` on this worker only, without communicating with the group.
+    fn evaluate_alone(&self, batch: &Batch) -> Result<NamedValues, EngineError> {
         self.replica.begin_evaluation(0)?;
-        for batch in batches {
-            let batch = batch?;
-            activity::during(batch.describe(), || self.evaluate_batch(&batch))?;
-        }
+        activity::during(batch.describe(), || self.evaluate_batch(batch))?;
         let export = self.replica.export_evaluation()?.into_tensor();
         self.replica.merge_evaluations(vec![export])
     }

@@ -146,7 +146,7 @@ impl ScriptEngine {
         let sizes = replica.trained_sizes()?;
         // `makes_update` means that Convoy updates the weights. With ranks, the Python side scales
         // and clips gradients and skips steps by itself.
-        let makes_update = !spec.has_ranks();
+        let makes_update = !replica.has_ranks()?;
         let scaled_parameters = if makes_update { sizes.len() } else { 0 };
         let mut flags: Vec<u8> = Vec::new();
         let mut buckets = GradientBuckets::default();
@@ -164,6 +164,7 @@ impl ScriptEngine {
             validates_in_steps: replica.step_validation_samples()? > 0,
             spec,
             on_gpu,
+            has_ranks: !makes_update,
             plan,
             replica,
             dataset: opened.dataset,
@@ -270,7 +271,12 @@ fn open_with_loaders(
     // A script that decodes may have its own validation dataset instead of `data.test`.
     dataset.test_samples = dataset.test_samples.max(test_samples);
     let validation_samples = raw.as_ref().map_or(0, RawData::validation_samples);
-    let mut plan = JobPlan::new(spec, &dataset, validation_samples).map_err(|error| {
+    let mut planned = dataset.clone();
+    if spec.runs_trainer_loop() {
+        // A Trainer validates with the script's loader, also if the spec has `data.test`.
+        planned.test_samples = 0;
+    }
+    let mut plan = JobPlan::new(spec, &planned, validation_samples).map_err(|error| {
         EngineError::Script(convoy_engine::diagnose(&error, Code::WORKER_FAILED))
     })?;
     plan.sample_order = raw.as_ref().map(|data| Digest(data.order_hash()));

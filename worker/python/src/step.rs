@@ -197,7 +197,7 @@ impl ScriptEngine {
             self.compute_shard(step, 0, link)?;
             step.batches.clear();
         }
-        self.replica.contribute_zeros(number.0, link.clone())
+        self.replica.contribute_zeros(link.clone())
     }
 
     /// Fills the `measured` buffer with the gradient magnitudes and the model's flags. A spare

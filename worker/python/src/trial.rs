@@ -95,13 +95,6 @@ pub(crate) fn run(arguments: &TrialArguments) -> anyhow::Result<()> {
         report_failure(&reported, Diagnostic::from_error(&error));
     });
     let outcome = try_script(arguments, &round);
-    let error = outcome
-        .as_ref()
-        .err()
-        .and_then(|error| error.downcast_ref());
-    if matches!(error, Some(EngineError::Script(_))) {
-        calls::suggest_step_form()?;
-    }
     // Report needed keys before an error, since a wrong key may have caused that error.
     let needed_keys = needed_keys(&round.choose)?;
     let report = match needed_keys.is_empty() {

@@ -132,26 +132,6 @@ def test_long_hook_with_wrong_parameters_shows_no_frame_of_convoy(lightning, pro
     assert "convoy_worker" not in output
 
 
-@pytest.mark.parametrize(
-    ("use", "cure"),
-    [
-        ("self.trainer.no_such_attribute", "constructor"),
-        ("self.trainer.strategy.reduce(batch)", "python.ranks = true"),
-        ("self.logger.experiment", "self.log()"),
-    ],
-)
-def test_long_missing_part_of_the_trainer_is_called_unsupported(lightning, project, use, cure):
-    code = f"""
-def training_step(self, batch, index):
-    assert self.logger is None and not hasattr(self.trainer.strategy, "launcher")
-    return {use}
-Module.training_step = training_step"""
-    output = project.write("lightning_hooks.py", code).error()
-    assert_contains(output, "is not available here, since Convoy", f"return {use}", cure)
-    assert EXCEPTION_MARKER not in output
-    assert BUG not in output
-
-
 def test_long_vector_that_is_logged_in_validation_is_named(lightning, project):
     code = "Module.validation_step = lambda self, batch: self.log('iou', torch.ones(4))"
     output = project.write("lightning_hooks.py", code).error()

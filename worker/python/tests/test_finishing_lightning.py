@@ -64,19 +64,17 @@ def assert_like_plain_script(job, keep_best=2):
     return assert_same_results()
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_rest_leaves_the_files_and_results_of_the_plain_script(project, form):
-    results = assert_like_plain_script(Job(project, script(), form))
+def test_rest_leaves_the_files_and_results_of_the_plain_script(project):
+    results = assert_like_plain_script(Job(project, script()))
     assert results["best"] != results["final"]
     for name in ("train_loss", "valid_loss", "test_mean"):
         assert logged("rest", name) == pytest.approx(logged("plain", name), abs=1e-5)
     assert not RETURNED_WEIGHTS.exists()
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_long_default_checkpoint_has_the_final_state(project, form):
+def test_long_default_checkpoint_has_the_final_state(project):
     source = script("callbacks[0] = checkpoint = pl.callbacks.ModelCheckpoint()")
-    assert_like_plain_script(Job(project, source, form))
+    assert_like_plain_script(Job(project, source))
     name = "logs/lightning_logs/version_0/checkpoints/epoch=3-step=16.ckpt"
     plain, rest = (torch.load(f"{folder}/{name}") for folder in ("plain", "rest"))
     torch.testing.assert_close(
@@ -87,21 +85,20 @@ def test_long_default_checkpoint_has_the_final_state(project, form):
 
 
 def test_averaged_weights_are_saved_and_returned(project):
-    assert_like_plain_script(Job(project, script(AVERAGE), "step"))
+    assert_like_plain_script(Job(project, script(AVERAGE)))
     assert read_tensors(RETURNED_WEIGHTS).keys() == {"layer.weight", "layer.bias"}
 
 
 @pytest.mark.parametrize("name", CALLBACKS)
 def test_long_callbacks_of_lightning_end_as_in_the_plain_script(project, name):
     source = script(f"callbacks.append(pl.callbacks.{CALLBACKS[name]})")
-    assert_like_plain_script(Job(project, source, "step"))
+    assert_like_plain_script(Job(project, source))
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_long_checkpoints_within_epochs_have_their_own_names(project, form):
+def test_long_checkpoints_within_epochs_have_their_own_names(project):
     code = "options |= dict(max_epochs=None, max_steps=14, val_check_interval=2)"
     project.set(training={"steps": 14, "evaluate_every_steps": 2, "epochs": 7})
-    assert_like_plain_script(Job(project, script(code), form))
+    assert_like_plain_script(Job(project, script(code)))
 
 
 def test_long_job_continues_from_the_scripts_own_checkpoint(project):
@@ -111,7 +108,7 @@ def test_long_job_continues_from_the_scripts_own_checkpoint(project):
     shutil.rmtree("plain")
     fit = f"trainer.fit(model, data, ckpt_path={str(start)!r})"
     project.set(training={"epochs": 3})
-    assert_like_plain_script(Job(project, script(fit=fit), "step"))
+    assert_like_plain_script(Job(project, script(fit=fit)))
     assert logged("rest", "valid_loss") == pytest.approx(logged("plain", "valid_loss"), abs=1e-5)
 
 
@@ -120,18 +117,17 @@ def test_long_logger_gets_the_means_of_epochs_and_nothing_from_workers(project):
     source = source.replace('"train_loss", loss', '"train_loss", loss, on_epoch=True')
     source = source.replace('"log_every_n_steps": 2', '"log_every_n_steps": 3')
     source = source.replace("lightning.pytorch", "pytorch_lightning")
-    assert_like_plain_script(Job(project, source, "step"))
+    assert_like_plain_script(Job(project, source))
     for name in ("train_loss_step", "train_loss_epoch"):
         assert logged("rest", name) == pytest.approx(logged("plain", name), abs=1e-5)
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_logger_gets_the_names_of_the_script(project, form):
+def test_logger_gets_the_names_of_the_script(project):
     source = script("callbacks.append(pl.callbacks.LearningRateMonitor('epoch'))")
-    names = '"loss/train": loss' + (', "train/loss": loss, "train/a": 1.0' * (form == "step"))
+    names = '"loss/train": loss, "train/loss": loss, "train/a": 1.0'
     source = source.replace('log("train_loss", loss)', f"log_dict({{{names}}})")
     source = source.replace("-{valid_loss:.2f}", "").replace("valid_loss", "loss/val")
-    assert_like_plain_script(Job(project, source, form))
+    assert_like_plain_script(Job(project, source))
     file = "logs/lightning_logs/version_0/metrics.csv"
     plain, rest = (Path(folder, file).read_text().splitlines()[0] for folder in ("plain", "rest"))
     # Lightning 2.1 orders the columns at random.
@@ -151,7 +147,7 @@ def test_first_of_equal_scores_is_the_best_and_is_named_if_lost(project):
 
 def test_script_for_one_device_is_not_advised_to_synchronize_its_logs(project):
     source = script().replace('"train_loss", loss', '"train_loss", loss, on_epoch=True')
-    job = Job(project, source, "step")
+    job = Job(project, source)
     with warnings.catch_warnings():
         warnings.filterwarnings("error", ".*sync_dist")
         assert job.train().result["steps"] == 16
@@ -168,7 +164,7 @@ trainer, model, data = cli.trainer, cli.model, cli.datamodule"""
     assert Path("rest/config.yaml").exists()
 
 
-def test_long_stopper_knows_its_best_score_in_the_loss_form(project):
+def test_long_stopper_knows_its_best_score_if_convoy_applies_its_patience(project):
     stopper = "callbacks.append(pl.callbacks.EarlyStopping('valid_loss', patience=9))"
     check = "assert callbacks[1].best_score == checkpoint.best_model_score"
     project.set(training={"patience": 9})
@@ -196,10 +192,9 @@ def test_long_workers_and_the_rest_share_a_log_folder_that_the_script_creates(pr
     assert sorted(os.listdir("logs/lightning_logs")) == ["version_0", "version_1"]
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_long_periodic_checkpoints_are_saved_if_the_job_has_kept_them(project, form):
+def test_long_periodic_checkpoints_are_saved_if_the_job_has_kept_them(project):
     code = "callbacks.append(pl.callbacks.ModelCheckpoint('all', save_top_k=-1, every_n_epochs=2))"
-    assert_like_plain_script(Job(project, script(code), form), keep_best=4)
+    assert_like_plain_script(Job(project, script(code)), keep_best=4)
     assert files_in("rest/all") == ["epoch=1-step=8.ckpt", "epoch=3-step=16.ckpt"]
 
 
@@ -220,18 +215,17 @@ def test_unseeded_split_is_that_of_the_workers(project):
     assert Path("rest/split").read_text() == Path("worker/split").read_text()
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_long_rate_finder_and_validation_run_before_training(project, form):
+def test_long_rate_finder_and_validation_run_before_training(project):
     code = """
 pl.tuner.Tuner(trainer).lr_find(model, data, min_lr=1e-4, max_lr=0.05, num_training=14)
 assert model.hparams.learning_rate != 0.01
 trainer.validate(model, data)"""
-    assert_like_plain_script(Job(project, script(before_fit=code), form))
+    assert_like_plain_script(Job(project, script(before_fit=code)))
 
 
 def test_long_rate_that_differs_from_the_jobs_is_named(project):
     code = "pl.tuner.Tuner(trainer).lr_find(model, data, max_lr=0.05, num_training=14)"
-    job = Job(project, script(before_fit=code), "step").train()
+    job = Job(project, script(before_fit=code)).train()
     job.result["rows"][0]["learning_rate"] = 0.5
     assert_contains(job.finish(), "after lr_find()", "was 0.5 in the job")
 
@@ -305,7 +299,7 @@ class Notes(pl.Callback):
                 print(trainer.current_epoch, file=file)
 
 callbacks.append(Notes())"""
-    job = Job(project, script(code), "step").train()
+    job = Job(project, script(code)).train()
     Path("worker").rename("rest")
     assert_contains(job.finish(), "dated.log.train-1")
     assert Path("rest/epochs.csv").read_text() == "epoch\n0\n1\n2\n3\n"
@@ -318,7 +312,7 @@ def note(trainer, module):
     with open("epochs", "a") as file:
         print(trainer.current_epoch, "valid_loss" in trainer.callback_metrics, file=file)
 callbacks.append(pl.callbacks.LambdaCallback(on_validation_end=note, on_train_epoch_end=note))"""
-    Job(project, script(code), "step").train(skipped=[16]).finish()
+    Job(project, script(code)).train(skipped=[16]).finish()
     # The first line is from the sanity check.
     assert Path("rest/epochs").read_text().splitlines()[1:] == ["3 True"] * 2
     assert logged("rest", "valid_loss")[1::3] == [3, 7, 11, 15]
@@ -356,6 +350,6 @@ if Path("is trained").exists():
 
 def test_worker_builds_its_trainer_in_a_slurm_step_of_several_tasks(project, monkeypatch):
     monkeypatch.setenv("SLURM_NTASKS", "2")
-    job = Job(project, script(before_fit="assert os.environ['SLURM_NTASKS'] == '2'"), "step")
+    job = Job(project, script(before_fit="assert os.environ['SLURM_NTASKS'] == '2'"))
     code, output = job.start_worker()
     assert code == 0, output

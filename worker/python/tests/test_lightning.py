@@ -9,45 +9,6 @@ from support.projects import assert_contains, read_script
 pytestmark = pytest.mark.usefixtures("lightning")
 
 BATCH_KEYS = ("python.main", "training.global_batch", "training.data_shards")
-REFUSED = {
-    'set python.form = "step"': "Module.automatic_optimization = False",
-    "automatic_optimization = False": (
-        "Module.configure_optimizers = "
-        "lambda self: [torch.optim.SGD([p]) for p in self.parameters()]"
-    ),
-    "validation_step changes self.seen": (
-        "Module.validation_step = "
-        "lambda self, batch: setattr(self, 'seen', getattr(self, 'seen', 0) + 1)"
-    ),
-}
-
-
-def test_long_parts_that_are_not_run_are_listed(project):
-    code = """
-Module.on_train_epoch_end = lambda self: None
-Module.configure_callbacks = lambda self: pl.callbacks.EarlyStopping('val_loss')
-weighted = torch.utils.data.WeightedRandomSampler([1] * 16, 16)
-Module.train_dataloader = lambda self: DataLoader(
-    self.splits[0], sampler=weighted, collate_fn=as_dict
-)
-plain_step = Module.training_step
-Module.training_step = lambda self, batch, index: self.all_gather(plain_step(self, batch, index))
-if __name__ == '__main__':
-    Module(learning_rate=0.1)"""
-    assert_contains(
-        project.write("lightning_hooks.py", code).refusal(),
-        "all_gather() in train.py:",
-        "configure_callbacks",
-        "WeightedRandomSampler",
-        "Module(learning_rate=0.1)",
-        "gradient_clip_val=0.5 (use python.clip_norm)",
-        "on_train_epoch_end (use after_step",
-    )
-
-
-@pytest.mark.parametrize("phrase", REFUSED)
-def test_long_module_that_would_train_wrongly_is_refused_with_a_cure(project, phrase):
-    assert_contains(project.write("lightning_hooks.py", REFUSED[phrase]).error(), phrase)
 
 
 def test_long_derived_module_is_trained_and_not_its_base(project):
@@ -67,13 +28,12 @@ Module.training_step = lambda self, *inputs: plain_step(self, *inputs)"""
 
 def test_long_devices_of_the_trainer_multiply_its_batch_and_need_not_exist(project):
     project.write("lightning_main.py").set(python={"arguments": ["--lr=0.1", "--gpus=2"]})
-    chosen = project.set(python={"form": "step"}, training={"data_shards": 1}).choose(*BATCH_KEYS)
+    chosen = project.set(training={"data_shards": 1}).choose(*BATCH_KEYS)
     assert chosen == dict(zip(BATCH_KEYS, [True, 12, 2], strict=True))
 
 
 def test_long_module_with_manual_optimization_continues_in_a_fresh_process(project):
     project.write("ranks/lightning_state.py")
-    assert project.choose("python.form") == {"python.form": "step"}
     assert "is not saved in checkpoints" not in project.warnings()
 
 
@@ -86,7 +46,7 @@ def main(config):
 if __name__ == '__main__':
     main()"""
     project.write("lightning_hooks.py", main)
-    project.set(python={"main": True, "form": "step", "arguments": ["+epochs=7"]})
+    project.set(python={"main": True, "arguments": ["+epochs=7"]})
     assert project.choose("training.epochs") == {"training.epochs": 7}
     assert not Path("outputs").exists()
 
@@ -105,11 +65,12 @@ def test_long_compiled_module_with_a_batch_sampler_keeps_its_global_batch(projec
     Path("train.py").write_text(script)
     python = {"main": True, "arguments": ["--lr=0.1", "--only-stopper"]}
     project.set(python=python, training={"data_shards": 1})
+    project.set(training={"short_last_batch": True})
     chosen = project.choose("python.sampler", "training.data_shards", "training.global_batch")
     assert chosen == {
         "python.sampler": True,
-        "training.data_shards": 4,
-        "training.global_batch": 12,
+        "training.data_shards": 2,
+        "training.global_batch": 6,
     }
 
 

@@ -1,4 +1,4 @@
-"""A Lightning script in the "step" form trains as its own Trainer does."""
+"""A Lightning script trains as its own Trainer does."""
 
 import runpy
 from pathlib import Path
@@ -129,7 +129,7 @@ def write(project, code, shards=1, accumulation=1, **training):
     options = f"OPTIONS['accumulate_grad_batches'] = {accumulation}"
     project.write("lightning_trainer.py", code, options, "main()")
     training = {"epochs": 3, "global_batch": 4 * accumulation, "data_shards": shards} | training
-    return project.set(python={"main": True, "form": "step"}, training=training)
+    return project.set(python={"main": True}, training={"short_last_batch": True} | training)
 
 
 def run_own_trainer():
@@ -179,6 +179,19 @@ def test_long_result_is_that_of_the_trainer(project, case):
 def test_fine_tuning_and_ema_train_as_under_the_trainer(project):
     write(project, "fine_tune_and_average()", accumulation=2)
     assert_same_result(Group(project).train(9), run_own_trainer())
+
+
+def test_data_shards_may_take_the_place_of_accumulated_batches(project):
+    code = """
+def configure_optimizers(self):
+    trainer = self.trainer
+    sgd = torch.optim.SGD(self.parameters(), 0.2 / trainer.accumulate_grad_batches)
+    cosine = torch.optim.lr_scheduler.CosineAnnealingLR(sgd, trainer.estimated_stepping_batches)
+    return [sgd], [{"scheduler": cosine, "interval": "step"}]
+Module.configure_optimizers = configure_optimizers"""
+    group = Group(write(project, NO_NORM + code, shards=2, accumulation=2)).train(9)
+    assert "training.global_batch" not in group.refusal()
+    assert_same_result(group, run_own_trainer())
 
 
 def test_hooks_run_in_the_order_and_with_the_counters_of_the_trainer(project):

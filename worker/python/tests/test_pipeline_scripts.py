@@ -82,7 +82,7 @@ def load(project, counts=(SAMPLES,), test_samples=12, shards=1, **data):
     if not test_samples:
         del files["test"]
     project.set(python={"decode": True}, data={"format": "raw", **files, **data})
-    has_ranks = project.spec["python"].get("form") == "step"
+    has_ranks = project.spec["python"].get("main", False)
     samples = (list(counts), test_samples)
     return interface.import_script(
         json.dumps(project.spec), has_ranks, False, None, shards, samples
@@ -223,11 +223,11 @@ def test_other_iterable_dataset_is_refused_with_the_way_to_decode(project):
     assert_contains(error, "Endless", "python.decode = true", "decode(sample)")
 
 
-def with_lightning(project, code="", form="loss", **training):
+def with_lightning(project, code="", **training):
     project.write("lightning_pipeline.py", code, "if __name__ == '__main__': main()")
     runpy.run_path("train.py")["write_shards"]()
     training = {"epochs": 3, "global_batch": 8, "data_shards": 1} | training
-    return project.set(python={"main": True, "form": form}, training=training)
+    return project.set(python={"main": True}, training={"short_last_batch": True} | training)
 
 
 RESAMPLED = 'samples("data/train-{0..3}.tar", resampled=True).batched(8)'
@@ -263,21 +263,19 @@ LENGTHS = {
 @pytest.mark.usefixtures("lightning", "wds")
 @pytest.mark.parametrize("code", LENGTHS)
 def test_lightning_job_has_the_epochs_of_its_pipeline(project, code):
-    replica = load(with_lightning(project, code, "step"), test_samples=0)
+    replica = load(with_lightning(project, code), test_samples=0)
     assert LENGTHS[code].items() <= needed().items()
     # Only the spec's keys may differ, since `load` does not choose them.
     assert all("." in name for name in replica.refusals.found)
 
 
 @pytest.mark.usefixtures("lightning", "wds")
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_epoch_keeps_its_samples_in_a_job_with_larger_batches(project, form):
+def test_epoch_keeps_its_samples_in_a_job_with_larger_batches(project):
     code = f"training = lambda: {RESAMPLED}.with_epoch(10)"
-    with_lightning(project, code, form, global_batch=16, steps=15, evaluate_every_steps=1)
-    replica = load(project, test_samples=12 if form == "loss" else 0)
+    with_lightning(project, code, global_batch=16, steps=15, evaluate_every_steps=1)
+    replica = load(project, test_samples=0)
     replica.set_pass(3, [16])
-    adapter = replica.script.functions["model" if form == "loss" else "setup"].__self__
-    assert (adapter if form == "loss" else replica.script).steps_per_pass == 5
+    assert replica.script.steps_per_pass == 5
 
 
 @pytest.mark.usefixtures("lightning", "wds")
@@ -287,25 +285,19 @@ def test_endless_pipeline_needs_a_limit(project):
 
 
 @pytest.mark.usefixtures("lightning", "wds")
-def test_validation_of_some_samples_is_left_to_the_trainer(project):
-    code = "validation = lambda: samples('data/test-0.tar').batched(4).with_epoch(2)"
-    with pytest.raises(ScriptError, match="not one pass"):
-        load(with_lightning(project, code), test_samples=0)
-    assert needed()["form"] == "step"
-
-
-@pytest.mark.usefixtures("lightning", "wds")
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_lightning_script_with_its_own_epochs_passes_the_check(project, form):
+def test_lightning_script_with_its_own_epochs_passes_the_check(project):
     code = f"training = lambda: wds.WebLoader({RESAMPLED}.with_epoch(4), None)"
-    with_lightning(project, code, form, steps=12, evaluate_every_steps=4, drop_last=True)
+    with_lightning(project, code, steps=12, evaluate_every_steps=4, drop_last=True)
     project.set(training={"global_batch": 8, "data_shards": 2})
     project.set(python={"accept": ["training.global_batch"]})
     del project.spec["training"]["epochs"]
     report = choose(project).validate()
     assert (report["metrics"], report.get("refusal")) == (["loss"], None)
-    assert report["has_uncounted_validation"] == (form == "step")
-    assert ("test" in project.spec["data"]) == (form == "loss")
+    assert report["has_uncounted_validation"]
+    assert "test" not in project.spec["data"]
+    # `convoy new` used to write this key.
+    report = project.set(data={"test": "data/test-0.tar"}).validate()
+    assert (report["metrics"], report.get("refusal")) == (["loss"], None)
 
 
 @pytest.mark.usefixtures("lightning", "wds")
@@ -337,23 +329,19 @@ def customize(options):
 
 
 @pytest.mark.usefixtures("transformers", "datasets")
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_hugging_face_script_that_streams_passes_the_check(project, form):
+def test_hugging_face_script_that_streams_passes_the_check(project):
     write_parquet()
     write_parquet("test", files=1)
     project.write("hugging_face_callbacks.py").insert_before("def main():", TEXTS)
-    # Reading the history would need the "step" form.
-    script = Path("train.py")
-    script.write_text(script.read_text().replace(" / len(state.log_history)", ""))
     arguments = {"max_steps": 30, "gradient_accumulation_steps": 1, "per_device_eval_batch_size": 4}
     project.set(
-        python={"main": True, "form": form, "arguments": [json.dumps(arguments)]},
+        python={"main": True, "arguments": [json.dumps(arguments)]},
         training={"global_batch": 4, "data_shards": 2, "steps": 30, "evaluate_every_steps": 12},
     )
     del project.spec["training"]["epochs"]
-    project.set(python={"accept": ["training.global_batch", "python.clip_norm", "token_weights"]})
+    project.set(python={"accept": ["training.global_batch"]})
     report = choose(project).validate()
     assert not report.get("refusal"), report["refusal"]
     assert report["metrics"] == ["loss"]
-    assert report["has_uncounted_validation"] == (form == "step")
-    assert ("test" in project.spec["data"]) == (form == "loss")
+    assert report["has_uncounted_validation"]
+    assert "test" not in project.spec["data"]

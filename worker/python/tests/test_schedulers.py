@@ -24,15 +24,6 @@ WRONG_OPTIONS = {
     "'frequency': 0": "not 0",
 }
 
-# Like timm's schedulers, it is told the epoch. It reports the first one by failing.
-TIMM_SCHEDULER = """
-class Told(torch.optim.lr_scheduler.ExponentialLR):
-    t_in_epochs, step_update = True, None
-    def step(self, epoch=0):
-        assert not epoch, f'told epoch {epoch}'
-torch.optim.lr_scheduler.ExponentialLR = Told
-def main():"""
-
 
 def with_options(project, options):
     return project.tiny(OPTIMIZER.format(options=options))
@@ -111,19 +102,6 @@ def test_monitor_of_another_scheduler_gets_a_warning(project):
     scheduler = "schedulers.ConstantLR(sgd, total_iters=steps)"
     with_options(project, f"{{'scheduler': {scheduler}, 'monitor': 'accuracy'}}")
     assert_contains(project.warnings(), '"monitor" has no effect on ConstantLR')
-
-
-@pytest.mark.usefixtures("lightning")
-def test_long_timm_scheduler_is_told_lightning_epochs_in_a_job_of_steps(project):
-    script = read_script("lightning_main.py").replace("def main():", TIMM_SCHEDULER)
-    Path("train.py").write_text(script)
-    project.set(
-        python={"main": True, "arguments": ["--lr=0.1", "--max-steps=10", "--only-stopper"]},
-        training={"steps": 10, "global_batch": 6, "data_shards": 1},
-    )
-    group = Group(project).train(3)
-    with pytest.raises(ScriptFailed, match="told epoch 1"):
-        group.step()
 
 
 def test_length_in_steps_makes_the_check_use_the_stated_batch(project):

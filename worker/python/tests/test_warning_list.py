@@ -29,16 +29,12 @@ REASONS = {
         "data.pipelines.stream.describe_differences": CONVOY_SEEDS,
         "data.pipelines.stream.install_batching": "the pipeline forms its batches as written",
         "data.pipelines.stream.with_own_function": "the user has written decode() to replace it",
-        "frameworks.hugging_face.forms.warn_of_ignored_code": "these only log or compile",
-        "frameworks.hugging_face.step_form.adapt": "the hook runs, and Convoy keeps the checkpoint",
-        "frameworks.lightning.adapter.warn_of_validation_hooks": (
-            "the script has its own evaluate(), or nothing to validate"
+        "frameworks.hugging_face.unsupported.report_saving_callbacks": (
+            "the hook runs, and Convoy keeps the checkpoint"
         ),
-        "frameworks.lightning.discovery.check_loader_parameters": ONLY_SPEED,
-        "frameworks.lightning.hooks.report_hooks_not_run": "these hooks follow the training",
+        "frameworks.hugging_face.unsupported.warn_of_ignored_code": "these only log",
         "frameworks.lightning.hooks.uncompiled_module": ONLY_SPEED,
         "frameworks.lightning.loaders.check_worker_init": CONVOY_SEEDS,
-        "frameworks.lightning.optimizers.warn_of_keys": "these keys don't change any update",
         "frameworks.step_log.add_image": ONLY_A_LOG,
         "script.script.note_unused_functions": "report() must not change the training",
         "state.schedules.parse_schedule": LIKE_THE_LIBRARY,
@@ -65,7 +61,6 @@ REASONS = {
         "diagnostics.trial.report": "the script's own validation is just as random",
     },
     Code.SCRIPT_CONTRACT: {
-        "frameworks.hugging_face.loss_form.compute_metrics": ONLY_A_LOG,
         "training.logged_values.__init__": ONLY_A_LOG,
         "training.reports.save_images": ONLY_A_LOG,
     },

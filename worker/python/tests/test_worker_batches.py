@@ -13,9 +13,9 @@ Module.val_dataloader = lambda self: DataLoader(samples(7, 1), 4)
 OPTIONS["logger"] = False"""
 
 
-def write_lightning(project: Project, form: str, options: str, workers: int) -> None:
+def write_lightning(project: Project, options: str, workers: int) -> None:
     project.write("lightning_trainer.py", LOADER, f"OPTIONS.update({options})", "main()")
-    project.set(python={"main": True, "form": form}, training={"data_shards": workers})
+    project.set(python={"main": True}, training={"data_shards": workers, "short_last_batch": True})
 
 
 def choose(project: Project, *keys: str) -> dict[str, int]:
@@ -28,23 +28,21 @@ def choose(project: Project, *keys: str) -> dict[str, int]:
 
 @pytest.mark.usefixtures("lightning")
 @pytest.mark.parametrize(
-    ("form", "options", "workers", "batch", "shards"),
+    ("options", "workers", "batch", "shards"),
     [
-        ("loss", "", 1, 4, 1),
-        ("loss", "", 3, 12, 3),
-        ("loss", "devices=2", 1, 8, 2),
-        ("loss", "devices=2", 3, 12, 3),
-        ("loss", "accumulate_grad_batches=2", 2, 16, 4),
-        ("step", "accumulate_grad_batches=2", 2, 16, 2),
+        ("", 1, 4, 1),
+        ("", 3, 12, 3),
+        ("devices=2", 1, 8, 2),
+        ("devices=2", 3, 12, 3),
+        ("accumulate_grad_batches=2", 2, 16, 2),
     ],
 )
-def test_each_worker_gets_the_trainers_batch(project, form, options, workers, batch, shards):
-    write_lightning(project, form, options, workers)
+def test_each_worker_gets_the_trainers_batch(project, options, workers, batch, shards):
+    write_lightning(project, options, workers)
     assert choose(project, *BATCH_KEYS) == {"global_batch": batch, "data_shards": shards}
 
 
 @pytest.mark.usefixtures("lightning")
-@pytest.mark.parametrize("form", ["loss", "step"])
 @pytest.mark.parametrize(
     ("options", "length"),
     [
@@ -52,23 +50,15 @@ def test_each_worker_gets_the_trainers_batch(project, form, options, workers, ba
         ("val_check_interval=0.5", {"steps": 18, "evaluate_every_steps": 3}),
     ],
 )
-def test_lightning_on_two_workers_has_the_length_of_two_devices(project, form, options, length):
-    write_lightning(project, form, options, workers=2)
+def test_lightning_on_two_workers_has_the_length_of_two_devices(project, options, length):
+    write_lightning(project, options, workers=2)
     project.set(training={"global_batch": 8})
     assert choose(project, *LENGTH_KEYS) == length
 
 
 @pytest.mark.usefixtures("lightning")
-def test_short_last_step_of_several_workers_is_kept(project):
-    write_lightning(project, "loss", "", workers=5)
-    project.set(python={"sampler": True})
-    project.set(training={"global_batch": 20})
-    assert project.validate(["python.form"])["needed_keys"] == {"python.form": '"step"'}
-
-
-@pytest.mark.usefixtures("lightning")
 def test_check_says_that_each_worker_gets_the_batch_and_refuses_nothing(project):
-    write_lightning(project, "loss", "", workers=2)
+    write_lightning(project, "", workers=2)
     report = project.set(training={"global_batch": 8, "epochs": 3}).validate()
     assert_contains("\n".join(report["notes"]), "batch of 4, as under DDP", "a step has 8 samples")
     assert not report.get("refusal")
@@ -78,7 +68,7 @@ def test_check_says_that_each_worker_gets_the_batch_and_refuses_nothing(project)
 def test_long_hugging_face_on_two_workers_has_the_batch_and_length_of_two_devices(project):
     arguments = '{"gradient_accumulation_steps": 1, "eval_strategy": "steps", "eval_steps": 2}'
     project.write("hugging_face_callbacks.py")
-    python = {"main": True, "form": "step", "arguments": [arguments]}
+    python = {"main": True, "arguments": [arguments]}
     project.set(python=python, training={"data_shards": 2})
     assert choose(project, *BATCH_KEYS) == {"global_batch": 8, "data_shards": 2}
     assert choose(project, *LENGTH_KEYS) == {"steps": 9, "evaluate_every_steps": 2}
@@ -89,9 +79,8 @@ def test_ported_script_with_batches_of_one_sample_keeps_them(project):
 
 
 @pytest.mark.usefixtures("lightning")
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_endless_trainer_leaves_the_length_to_the_user(project, form):
-    write_lightning(project, form, "max_epochs=-1", workers=1)
+def test_endless_trainer_leaves_the_length_to_the_user(project):
+    write_lightning(project, "max_epochs=-1", workers=1)
     report = project.set(training={"global_batch": 4}).validate(LENGTH_KEYS)
     assert report["needed_keys"] == {}
     assert not report.get("refusal")

@@ -21,7 +21,6 @@ pub(super) const TEST: &str = "data.test";
 pub(super) const VALIDATION: &str = "data.validation";
 pub(super) const ON_BROKEN: &str = "data.on_broken";
 const SOURCES: &str = "data.sources";
-pub(super) const CLIP_NORM: &str = "python.clip_norm";
 pub(super) const LOAD_BEST: &str = "python.load_best";
 pub(super) const KEEP_BEST: &str = "checkpoints.keep_best";
 pub(super) const EPOCHS: &str = "training.epochs";
@@ -38,7 +37,7 @@ const FROM_TRAINER: Option<&str> = Some("from the script's Trainer");
 
 /// Each key that a script can choose, with the comment for its line in the spec. Keys without a
 /// comment are already part of the spec template, so `lines` skips them.
-const KEYS: [(&str, Option<&str>); 27] = [
+const KEYS: [(&str, Option<&str>); 25] = [
     (
         MAIN,
         Some("the script runs as __main__ until its Trainer starts training"),
@@ -65,7 +64,6 @@ const KEYS: [(&str, Option<&str>); 27] = [
     (TEST, Some("evaluated after each epoch")),
     (VALIDATION, Some("picks the best epoch")),
     (ON_BROKEN, Some("leaves out what can't be decoded")),
-    (CLIP_NORM, FROM_TRAINER),
     (LOAD_BEST, FROM_TRAINER),
     (EPOCHS, FROM_TRAINER),
     (STEPS, FROM_TRAINER),
@@ -75,7 +73,6 @@ const KEYS: [(&str, Option<&str>); 27] = [
     (PRECISION, FROM_TRAINER),
     (DROP_LAST, FROM_TRAINER),
     (SEED, FROM_TRAINER),
-    ("training.patience", FROM_TRAINER),
     (BEST_BY, FROM_TRAINER),
     ("training.best_is", FROM_TRAINER),
     (KEEP_BEST, None),
@@ -108,10 +105,6 @@ impl ChosenKeys {
         if let Some(mode) = modes.find(|key| needed.contains_key(*key)) {
             needed.retain(|key, _| key == mode);
             self.0.retain(|key, _| key == MAIN || is_data_key(key));
-            // A Trainer's own loop validates with the script's loader.
-            if self.has(MAIN) {
-                self.0.remove(TEST);
-            }
         }
         // Counts of steps depend on the batch, so the next round must report them again.
         if needed.contains_key(BATCH) {
@@ -166,7 +159,6 @@ impl ChosenKeys {
             let name = key.strip_prefix(table)?.strip_prefix('.')?;
             let value = self.get(key)?;
             let comment = match *key {
-                FORM if self.has(MAIN) => "the Trainer's own loop runs each step, with its hooks",
                 EPOCHS | SEED if !self.has(MAIN) => "from the script",
                 _ => (*comment)?,
             };

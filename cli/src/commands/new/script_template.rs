@@ -164,9 +164,9 @@ data_shards = {data_shards}   # maximum number of workers; each call of the scri
 
     /// The line for `short_last_batch`, unless it would have no effect.
     fn last_batch_line(&self) -> &'static str {
-        use chosen_keys::{DECODE, DROP_LAST, FORM, MAIN, STEPS};
+        use chosen_keys::{DECODE, DROP_LAST, MAIN, STEPS};
         let has = |key| self.chosen.has(key);
-        if has(DROP_LAST) || has(STEPS) || has(DECODE) || (has(MAIN) && has(FORM)) {
+        if !has(MAIN) && (has(DROP_LAST) || has(STEPS) || has(DECODE)) {
             return "";
         }
         "short_last_batch = true   # as in a DataLoader, unless drop_last = true\n"
@@ -202,7 +202,7 @@ data_shards = {data_shards}   # maximum number of workers; each call of the scri
             lines += &printable(&format!("# accept = {names}"));
             lines += "   # train although Convoy can't run these\n";
         }
-        if !self.chosen.has(chosen_keys::FORM) && !self.chosen.has(chosen_keys::CLIP_NORM) {
+        if !self.chosen.has(chosen_keys::FORM) && !self.chosen.has(chosen_keys::MAIN) {
             lines += "# clip_norm = 1.0\n";
         }
         lines

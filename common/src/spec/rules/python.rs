@@ -36,10 +36,11 @@ pub(super) fn check(spec: &JobSpec) -> Vec<Finding> {
 }
 
 /// A script with `form = "step"` runs its own optimizer update, so Convoy can neither clip nor
-/// scale its gradients.
+/// scale its gradients. A Trainer does both, and its adapter compares these keys with it.
 fn check_step_form(spec: &JobSpec) -> Vec<Finding> {
     let python = spec.python.as_ref();
-    let Some(python) = python.filter(|python| python.form == ScriptForm::Step) else {
+    let Some(python) = python.filter(|python| python.form == ScriptForm::Step && !python.main)
+    else {
         return Vec::new();
     };
     let reason = "has no effect with python.form = \"step\"";

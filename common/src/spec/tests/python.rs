@@ -152,16 +152,32 @@ fn script_with_a_short_last_batch_gets_the_batches_of_a_data_loader() {
 }
 
 #[test]
-fn loop_of_a_trainer_keeps_a_short_last_batch_without_the_key() {
-    let batching = |shards, keys| {
-        let spec = parse(&format!(
-            "python.main = true\npython.form = 'step'\ntraining.data_shards = {shards}\n{keys}"
-        ));
-        spec.unwrap().batching()
-    };
-    let short = Batching::ShortLastBatch { has_sampler: false };
-    assert_eq!(batching(2, ""), short);
-    assert_eq!(batching(8, ""), Batching::FullBatches);
-    let dropping = batching(2, "training.drop_last = true");
-    assert_eq!(dropping, Batching::FullBatches);
+fn trainer_has_ranks_and_its_own_loop_in_either_form() {
+    for form in ["loss", "step"] {
+        let keys = format!("python.main = true\npython.form = '{form}'\npython.clip_norm = 1.0");
+        let spec = parse(&keys).unwrap();
+        assert!(spec.has_ranks() && spec.runs_trainer_loop(), "{form}");
+    }
+}
+
+fn batching_of_trainer(shards: u32, keys: &str) -> Batching {
+    let keys = format!("python.main = true\ntraining.data_shards = {shards}\n{keys}");
+    parse(&keys).unwrap().batching()
+}
+
+#[test]
+fn trainer_gets_a_short_last_batch_with_either_key() {
+    for key in ["training.short_last_batch = true", "python.form = 'step'"] {
+        let short = Batching::ShortLastBatch { has_sampler: false };
+        assert_eq!(batching_of_trainer(2, key), short);
+        assert_eq!(batching_of_trainer(8, key), Batching::FullBatches);
+        let dropping = format!("{key}\ntraining.drop_last = true");
+        assert_eq!(batching_of_trainer(2, &dropping), Batching::FullBatches);
+    }
+}
+
+#[test]
+fn stored_trainer_job_without_these_keys_keeps_its_order_of_samples() {
+    assert_eq!(batching_of_trainer(2, ""), Batching::EverySample);
+    assert_eq!(batching_of_trainer(3, ""), Batching::EverySample);
 }

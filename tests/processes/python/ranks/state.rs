@@ -129,33 +129,3 @@ def evaluate(state, batch, progress, sets_gain=False):
         job.expect(&run, 1, &["the results of a step differ", "model.gain"]);
     }
 }
-
-#[test]
-#[ignore = "needs more packages"]
-fn long_list_that_lightning_fills_in_training_does_not_count_as_a_metric() {
-    let code = "
-import lightning, torch
-class Regressor(lightning.LightningModule):
-    def __init__(self):
-        super().__init__()
-        self.layer = torch.nn.Linear(2, 1)
-        self.training_losses = []
-    def train_dataloader(self):
-        return torch.utils.data.DataLoader(torch.ones(32, 2), 4, shuffle=True)
-    def val_dataloader(self):
-        return torch.utils.data.DataLoader(torch.ones(32, 2), 4)
-    def configure_optimizers(self):
-        return torch.optim.SGD(self.parameters(), 0.1)
-    def training_step(self, batch):
-        loss = self.layer(batch).square().mean()
-        self.training_losses.append(loss.item())
-        return loss
-    def validation_step(self, batch):
-        self.log('val_loss', self.layer(batch).square().mean())";
-    let job = ScriptJob::with_step_form(code);
-    if let Some(job) = job.and_then(|job| job.with_packages(EXAMPLE_PACKAGES)) {
-        let flags = "--set python.form=loss --set python.ranks=true";
-        let run = format!("run train.toml --workers 1 {flags}");
-        job.expect(&run, 0, &["model.training_losses", "exactly once"]);
-    }
-}

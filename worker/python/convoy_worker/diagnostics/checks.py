@@ -30,11 +30,9 @@ from convoy_worker.process.errors import (
     ScriptError,
     list_names,
 )
-from convoy_worker.process.needed_keys import need
 from convoy_worker.script import hook_files, packages
 from convoy_worker.script.attributes import Attributes, Snapshot, container_of, differences, root_of
 from convoy_worker.script.sources import MAX_VERSIONS, shorten
-from convoy_worker.script.terms import STEP_FORM_CURE
 from convoy_worker.tensors.kernel_settings import needs_unfused_attention
 from convoy_worker.training.replica import Replica
 from convoy_worker.training.reports import save_model_files
@@ -241,13 +239,9 @@ class Checks(ABC):
         """`function` is "loss" or "evaluate": the one that has run since `state` was taken."""
         name = {"loss": self.function, "evaluate": self.terms.evaluate}[function]
         if changed := differences(state, self.state_digests()):
-            cure = self.terms.changed_model_cure
-            if self.replica.script.is_main:
-                need("python.form", "step")
-                cure = STEP_FORM_CURE
             raise ScriptError(
                 f"{name} changes {list_names(changed)}, which would make the workers diverge",
-                hint=cure,
+                hint=self.terms.changed_model_cure,
             )
 
     def judge(self, when: str, probes: list[Probe], suspects: list[str]) -> None:

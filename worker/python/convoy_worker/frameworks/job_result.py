@@ -14,13 +14,13 @@ from torch import Tensor, nn
 
 from convoy_worker.frameworks.callback_state import load_rank_zero
 from convoy_worker.frameworks.training_files import TrainingFiles
-from convoy_worker.state.encoding import Decoder, Encoder
+from convoy_worker.state.encoding import JSON_NAME
 from convoy_worker.state.flags import Flags
-from convoy_worker.state.format import MODEL_PREFIX, check_shapes, load_entries
-from convoy_worker.state.optimization import load_optimizer
+from convoy_worker.state.format import MODEL_PREFIX, is_loss_form
+from convoy_worker.state.migrations import LossFormState
 from convoy_worker.state.schedules import Schedule
 from convoy_worker.tensors.files import read_tensors, write_tensors
-from convoy_worker.tensors.packing import Tensors, host_bytes, is_expanded
+from convoy_worker.tensors.packing import Tensors, host_bytes
 from convoy_worker.training.logged_values import PREFIX as TRAINING_PREFIX
 
 
@@ -28,6 +28,10 @@ class Checkpoint(NamedTuple):
     step: int
     file: Path
     is_best: bool
+
+    def has_loss_form(self) -> bool:
+        """Whether it is from a release that imitated the Trainer. A job may have both kinds."""
+        return is_loss_form(read_tensors(self.file, JSON_NAME))
 
 
 class TrainedSteps(NamedTuple):
@@ -45,9 +49,10 @@ class JobResult:
         """`result` comes from `convoy finish`."""
         self.device = device
         self.python: dict[str, Any] = spec["python"]
-        self.has_real_loop: bool = self.python.get("form") == "step"
         self.job: str = result["job"]
         self.stopped_early: bool = result["stopped_early"]
+        # Whether Convoy has applied early stopping, and not the Trainer.
+        self.has_patience = "patience" in spec["training"]
         self.training_seconds: float = result["training_seconds"]
         # In the order of their steps. The last is the final one.
         self.checkpoints = [
@@ -55,6 +60,8 @@ class JobResult:
             for entry in result["checkpoints"]
         ]
         self.steps = self.checkpoints[-1].step
+        # False if the job has ended under a release that imitated the Trainer.
+        self.has_real_loop = not self.checkpoints[-1].has_loss_form()
         # The length of a streamed loader is unknown, so only the job knows its epochs.
         self.is_streamed: bool = spec["python"].get("decode", False)
         self.steps_per_epoch: int = result["steps_per_epoch"]
@@ -84,43 +91,20 @@ class JobResult:
             warn(warning)
 
     def load_state(self, checkpoint: Checkpoint, state: dict[str, Any]) -> None:
-        """For the "step" form. `state` is the dict that the adapter's `setup()` would return."""
+        """`state` is the dict that the adapter's `setup()` would return."""
         load_rank_zero(state, read_tensors(checkpoint.file))
         # Activating a rank sets this, from which a script would conclude that it has a launcher.
         os.environ.pop("RANK", None)
 
-    @torch.no_grad()
     def load_parts(
         self, checkpoint: Checkpoint, model: nn.Module, optimizer: Any, schedules: list[Schedule]
     ) -> None:
-        """For the "loss" form, whose state `loss.state` has saved."""
-        schedulers = [schedule.scheduler for schedule in schedules]
+        """For a checkpoint that `has_loss_form`."""
         self.flags = self.flags or Flags(model)
-        tensors = read_tensors(checkpoint.file)
-        entries = model.state_dict()
-        own = {
-            "extra": {
-                name: value for name, value in entries.items() if not isinstance(value, Tensor)
-            },
-            "optimizer": optimizer.state_dict(),
-            "schedulers": [scheduler.state_dict() for scheduler in schedulers],
-        }
-        decoder = Decoder(tensors, self.device, Encoder(own).objects)
-        stored = decoder.value
-        check_shapes(
-            {MODEL_PREFIX + name: weight for name, weight in tensors_of(model).items()},
-            {name: tensor for name, tensor in tensors.items() if name.startswith(MODEL_PREFIX)},
-        )
-        load_entries(model, "", tensors, stored["extra"])
-        for name, buffer in model.named_buffers():
-            if name in stored["buffers"] and not is_expanded(buffer):
-                buffer.copy_(stored["buffers"][name])
-        self.flags.load_changes(stored["changed_flags"])
-        load_optimizer(optimizer, stored["optimizer"])
-        for scheduler, state in zip(schedulers, stored["schedulers"], strict=True):
-            scheduler.load_state_dict(state)
-        decoder.load_object_states()
-        self.end_epoch(checkpoint.step, stored["epochs"], schedules)
+        stored = LossFormState(read_tensors(checkpoint.file), self.device)
+        schedulers = [schedule.scheduler for schedule in schedules]
+        stored.load_into(model, optimizer, schedulers, self.flags)
+        self.end_epoch(checkpoint.step, stored.epochs, schedules)
 
     def end_epoch(self, step: int, ended_epochs: int, schedules: list[Schedule]) -> None:
         """A checkpoint may precede its epoch's evaluation, and thus the schedulers' next step."""

@@ -2,6 +2,7 @@
 and similar settings) into job spec keys, and refuses a spec that differs.
 
 A *data shard* is one of the micro-batches into which Convoy splits each step's global batch.
+Each is a rank with a copy of the Trainer, which may accumulate several batches in a step.
 """
 
 import json
@@ -14,11 +15,8 @@ from torch.utils import data
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need, withdraw
 from convoy_worker.script.script import Script
-from convoy_worker.script.terms import STEP_FORM_CURE
 from convoy_worker.training.logged_values import MAX_NAME_BYTES
 
-# BatchNorm needs two samples. Must match `common/src/partition.rs`.
-MIN_SHARD_SAMPLES = 2
 # The values that these keys have if the spec does not set them.
 DEFAULTS = {"training.drop_last": False, "training.best_is": "highest"}
 # The spec values that mean that an optional setting is off.
@@ -51,7 +49,6 @@ class Recipe:
     def __init__(self, script: Script) -> None:
         self.script = script
         self.tables = {"python": script.python, "training": script.training}
-        self.accumulates_in_shards = script.runs_trainer_loop
 
     def declare(self, key: str, value: object) -> None:
         """Declares that the Trainer implies `key = value`. `convoy new` writes this into the spec.
@@ -79,37 +76,77 @@ class Recipe:
         if value is not None:
             self.declare(key, value)
             return
-        table, name = key.split(".")
-        given = self.tables[table].get(name)
-        if given not in OFF_VALUES:
+        if given := self.given(key):
             self.refuse_key(
                 key,
                 f"the spec sets {key} = {json.dumps(given)}, which the script's Trainer does not "
                 "use",
             )
 
-    def declare_drop_last(self, drops_last: bool, size: int | None) -> None:
-        """A batch `size` of 1 also needs `drop_last`. Without it, Convoy spreads an epoch's samples
-        evenly over all shards, and requires MIN_SHARD_SAMPLES in each. That does not apply if the
-        Trainer's own loop runs.
-        """
-        has_single_samples = size == 1 and not self.accumulates_in_shards
-        needs_key = drops_last or has_single_samples
-        self.declare_optional("training.drop_last", True if needs_key else None)
+    def given(self, key: str) -> Any:
+        """The spec's value of an optional setting, or None if that is off."""
+        table, name = key.split(".")
+        value = self.tables[table].get(name)
+        return None if value in OFF_VALUES else value
 
-    def shards_per_device(self, accumulation: int) -> int:
-        """Each accumulated batch is a data shard, unless the Trainer's own loop runs. A shard then
-        has all of them; see `batches.collate_in_batches`.
+    def choose(self, key: str, own: Any) -> Any:
+        """The value of a setting that the Trainer applies itself. `own` is the Trainer's, or None
+        if it is off. The spec may repeat it; any other value is refused, or else replaces it.
         """
-        return 1 if self.accumulates_in_shards else accumulation
+        given = self.given(key)
+        if given in (None, own):
+            return own
+        trainer_state = "does not use it" if own is None else f"has {json.dumps(own)}"
+        self.refuse_key(
+            key,
+            f"the spec sets {key} = {json.dumps(given)}, but the script's Trainer {trainer_state}",
+        )
+        return given
+
+    def declare_drop_last(self, drops_last: bool, size: int | None) -> None:
+        """Batches of one sample are never short, so the key may have either value for them."""
+        if drops_last or size != 1:
+            self.declare_optional("training.drop_last", True if drops_last else None)
+
+    def declare_last_batch(self, samples: int, batches_per_shard: int) -> None:
+        """For a spec without `training.short_last_batch`, which `convoy new` has not always
+        written. `samples` are those of a pass.
+        """
+        training = self.script.training
+        if training["plans_all_draws"] or training.get("drop_last"):
+            return
+        if samples % training["global_batch"] == 0:
+            return
+        if self.script.has_sampler or batches_per_shard > 1:
+            self.declare("training.short_last_batch", True)
+            return
+        self.script.notes.append(
+            "the job has no short last batch. To get the Trainer's, set "
+            "training.short_last_batch = true"
+        )
+
+    def batches_per_shard(self, size: int | None, accumulation: int) -> int:
+        """How many batches a rank accumulates in a step. That is less than the Trainer's
+        `accumulation` if the spec divides those batches among more data shards. `size` is None for
+        the batches of a sampler.
+        """
+        training = self.script.training
+        if self.script.python.get("form") == "step":
+            # Stored jobs with this key have made the batches smaller instead.
+            return accumulation
+        if size is not None:
+            return min(math.ceil(self.shard_size() / size), accumulation)
+        has_shard_per_batch = training["data_shards"] % accumulation == 0
+        return 1 if has_shard_per_batch and not training["plans_all_draws"] else accumulation
 
     def job_devices(self, size: int | None, accumulation: int, devices: int) -> int:
         """The number of devices on which the Trainer would have the spec's batches. That is more
         than its own `devices` if the spec gives each of more workers a whole batch.
         """
         training = self.script.training
-        count, rest = divmod(training["data_shards"], self.shards_per_device(accumulation))
-        is_whole = size is None or training["global_batch"] == size * accumulation * count
+        batches = training["data_shards"] * self.batches_per_shard(size, accumulation)
+        count, rest = divmod(batches, accumulation)
+        is_whole = size is None or training["global_batch"] == size * batches
         return max(devices, count) if is_whole and not rest else devices
 
     def declare_batch(
@@ -121,10 +158,9 @@ class Recipe:
         of batches that each device processes per optimizer step. Without a `size`, the batches of
         the sampler determine the global batch.
         """
-        shards_per_device = self.shards_per_device(accumulation)
         # Until `convoy new` has chosen the data shards, its draft has one for each worker.
         workers = max(devices, self.script.training["data_shards"])
-        need("training.data_shards", workers * shards_per_device)
+        need("training.data_shards", workers)
         job_devices = self.job_devices(size, accumulation, devices)
         if job_devices > 1 and self.script.trainer_call:
             self.script.refuse_all(
@@ -135,8 +171,9 @@ class Recipe:
                 self.script.trainer_call.world_size_lines,
                 f"replace the world size there with {job_devices}, or with an argument",
             )
+        batches_per_shard = self.batches_per_shard(size, accumulation)
         if size is None:
-            self.declare("training.data_shards", job_devices * shards_per_device)
+            self.declare("training.data_shards", job_devices * accumulation // batches_per_shard)
             return
         need("training.global_batch", size * accumulation * workers)
         global_batch = size * accumulation * job_devices
@@ -148,7 +185,6 @@ class Recipe:
                 f"{global_batch} samples instead of {own_batch}. To split the batch instead, pass "
                 f"--set training.global_batch={own_batch} to `convoy new`"
             )
-        batches_per_shard = accumulation // shards_per_device
         actual_size = self.shard_size() / batches_per_shard
         if actual_size == size:
             return
@@ -164,36 +200,6 @@ class Recipe:
 
     def shard_size(self) -> float:
         return self.script.training["global_batch"] / self.script.training["data_shards"]
-
-    def check_validation_batch(self, size: int | None, training_size: int | None) -> None:
-        """The "loss" form validates in batches of a data shard's size."""
-        if size != training_size:
-            self.refuse_loss_form(
-                "validation_batch",
-                f"validation batches have the size of a data shard instead of the Trainer's {size}"
-                ", which changes a metric that depends on the batch or its padding",
-            )
-
-    def check_accumulation(self, loader: Any, accumulation: int, devices: int) -> None:
-        """In the "loss" form, all samples of a step have the same weight. A Trainer weighs its
-        accumulated batches instead, which differs if a pass ends with a short step.
-        """
-        has_plain_batches = sampler_of(loader) is not loader.batch_sampler
-        if accumulation == 1 or not has_plain_batches or loader.batch_sampler.drop_last:
-            return
-        samples = batch_count(sampler_of(loader)) or len(loader.dataset)
-        if rest := samples % (loader.batch_sampler.batch_size * accumulation * devices):
-            self.refuse_loss_form(
-                "short_last_step",
-                f"the last {rest} samples of each epoch are spread evenly over {accumulation} "
-                "accumulated batches, and so get other weights than in the Trainer",
-            )
-
-    def refuse_loss_form(self, name: str, what_changes: str) -> None:
-        """A job can't change its form, so one that has started may accept the difference."""
-        if name not in self.script.refusals.accepted:
-            need("python.form", "step")
-        self.script.refuse_unless_accepted(name, what_changes, STEP_FORM_CURE)
 
     def declare_length(
         self, steps: int, steps_per_pass: int, evaluate_every_steps: int | None
@@ -263,17 +269,3 @@ def batches_per_device(loader: Any, batches: float, devices: float) -> int:
 
 def class_names(objects: list[Any]) -> list[str]:
     return list(dict.fromkeys(type(entry).__name__ for entry in objects))
-
-
-def drops_short_step(script: Script, loader: Any, steps_per_pass: int) -> bool:
-    """Whether the "loss" form has one step fewer than the Trainer's `steps_per_pass`, for a loader
-    that keeps its short batch. That form spreads the samples of a pass evenly over its steps, which
-    it can't with a sampler, or if its data shards would get too small.
-    """
-    samples = batch_count(sampler_of(loader)) or len(loader.dataset)
-    global_batch = script.training["global_batch"]
-    # With another batch, the spec asks for other steps anyway.
-    if math.ceil(samples / global_batch) != steps_per_pass or samples % global_batch == 0:
-        return False
-    min_samples = steps_per_pass * script.training["data_shards"] * MIN_SHARD_SAMPLES
-    return script.has_sampler or samples < min_samples

@@ -6,13 +6,12 @@ A pipeline's epoch need not be one pass over its files. The spec then counts in 
 """
 
 import math
-from collections.abc import Callable
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 from torch.utils.data import DataLoader
 
 from convoy_worker.data.pipelines.pipeline import Batching, Unsupported
-from convoy_worker.data.pipelines.stream import Stream, spec_value
+from convoy_worker.data.pipelines.stream import Stream
 from convoy_worker.frameworks.recipe import batch_count
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.script.script import Script
@@ -63,37 +62,6 @@ def limited(batches: float, limits: Limits) -> int:
             hint="choose their length with with_epoch(), or set the Trainer's max_steps",
         )
     return int(batches)
-
-
-def validation_loader(
-    script: Script, data: Any, require_step_form: Callable[[str], NoReturn]
-) -> "DataLoader[Any]":
-    """For the "loss" form. In the other, the Trainer reads its validation data with the library."""
-    if not script.has_decode:
-        require_step_form("streamed validation beside training data that is not streamed")
-    try:
-        stream = Stream(script, data, is_training=False)
-        batching = batching_of(stream)
-    except Unsupported:
-        require_step_form("validation data that Convoy can't stream itself")
-    for change in stream.findings.changes:
-        require_step_form(f"the validation pipeline's {change.name}")
-    is_cut = (batch_count(data) or math.inf) < stream.file_samples // batching.size
-    is_named = stream.file_samples or spec_value(stream.pipeline.sources)
-    if is_cut or not (stream.is_one_pass() and is_named):
-        require_step_form("a validation pipeline that is not one pass over files in a store")
-    stream.install()
-    stream.epoch_samples = stream.file_samples
-    return stand_in(stream, batching, drops_last=False)
-
-
-def reject_test_files(script: Script) -> None:
-    """For the "step" form."""
-    if script.data.get("test"):
-        raise ScriptError(
-            "the spec has data.test, but the Trainer's own loop validates with the script's data",
-            hint="remove that key",
-        )
 
 
 def batching_of(stream: Stream) -> Batching:

@@ -45,7 +45,7 @@ class LossChecks(Checks):
         self.result = f"the gradients of {self.function}"
         self.model_cures = [self.terms.unsaved_value_cure]
         self.latest_passes: deque[ProbedPass] = deque(maxlen=2)
-        check_needs_no_mode(replica.script, replica.optimization.optimizer)
+        check_needs_no_mode(replica.optimization.optimizer)
 
     def probe_batch(self, batch: Any, step: int, shard: int) -> str:
         """Computes a batch without an update, and returns a digest of its gradients and buffers."""

@@ -49,11 +49,11 @@ class CollectiveCheck:
         self.refuse = refuse
         self.is_in_loss = False
         self.reported: set[str] = set()
+        self.undo = contextlib.ExitStack()
         # With a single shard, the shard is the whole batch, so there is nothing to refuse.
         if data_shards > 1 and torch.distributed.is_available():
-            patches.COLLECTIVES.wrap(self.watched)
-            patches.WORLD_SIZE.wrap(self.watched)
-            patches.RANK.wrap(self.watched)
+            for patch in (patches.COLLECTIVES, patches.WORLD_SIZE, patches.RANK):
+                self.undo.enter_context(patch.wrap(self.watched))
 
     def watched(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
         """Wraps `function`, so that each call is first passed to `note_call`."""
@@ -123,7 +123,7 @@ class CollectiveCheck:
 
     def find_rank_calls(self, script: Script) -> None:
         """Finds the calls that `loss` makes only in some steps, such as those in which it logs."""
-        if self.data_shards == 1 or script.is_main or not mentions(script, RANK):
+        if self.data_shards == 1 or not mentions(script, RANK):
             return
         graph = CallGraph(script)
         losses = [function for function in graph.functions if function.name == "loss"]

@@ -31,7 +31,6 @@ from convoy_worker.loss.state import State
 from convoy_worker.process.errors import explaining_sizes
 from convoy_worker.process.heap import Heap
 from convoy_worker.process.needed_keys import need
-from convoy_worker.script.terms import STEP_FORM_CURE
 from convoy_worker.state.format import MODEL_PREFIX
 from convoy_worker.state.optimization import Optimization
 from convoy_worker.tensors.distortion import distort
@@ -59,22 +58,22 @@ class LossReplica(Replica):
         join_world_of_one()
         self.collectives = CollectiveCheck(script, self.data_shards, self.refuse_shards)
 
+    def leave_world(self) -> None:
+        """Undoes `join_world`."""
+        self.collectives.undo.close()
+        del self.collectives
+        if torch.distributed.is_available():
+            torch.distributed.destroy_process_group()
+
     def refuse_shards(self, name: str, what_changes: str, *hints: str) -> None:
         """Refuses a difference that ranks would avoid. Unless it is accepted, `convoy new` chooses
-        them, which for a Trainer means its own loop.
+        them.
         """
-        has_trainer = self.python.get("main", False)
         if name not in self.refusals.accepted:
-            if has_trainer:
-                need("python.form", "step")
-            else:
-                need("python.ranks", True)
-        cures = (STEP_FORM_CURE,) if has_trainer else hints
-        self.refusals.refuse(name, what_changes, *cures)
+            need("python.ranks", True)
+        self.refusals.refuse(name, what_changes, *hints)
 
     def adapt_script(self) -> None:
-        """Lets a framework's adapter report the collectives that it replaces."""
-        self.script.note_collective = self.collectives.note_call
         self.collectives.find_rank_calls(self.script)
 
     def build_model(self) -> dict[str, Any]:
@@ -212,15 +211,13 @@ class LossReplica(Replica):
             for group in range(len(self.buffers.groups)):
                 link.submit(len(self.gradients.members) + group)
 
-    def contribute_zeros(self, step: int, link: convoy_native.Link) -> None:
+    def contribute_zeros(self, link: convoy_native.Link) -> None:
         """Takes part in a step as a spare, by acting as a last shard with no samples."""
         if self.losses:
             # A new spare has just computed a shard for comparison. The shard's owner contributes
             # it to the step, so discard these sums.
             self.begin_run(self.gradients.scales, self.gradients.limit, self.gradients.idle_buckets)
         self.clear_gradients()
-        # Lets a framework's adapter advance the counters that `loss` advances on other workers.
-        self.script.skip_loss(self.progress(step))
         zero_loss = torch.zeros((), dtype=torch.float32, device=self.device)
         self.backward(zero_loss, share=0.0, loss_scale=1.0, link=link, is_last=True)
 

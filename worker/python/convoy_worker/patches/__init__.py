@@ -365,17 +365,5 @@ FABRIC_BACKWARD = Patch(
 )
 
 HUGGING_FACE_TRAINER = ("transformers.trainer",)
-HUGGING_FACE_LOG = Patch(
-    versions.TRANSFORMERS,
-    "Collects logged values. It changes the base class, so that an override still runs.",
-    HUGGING_FACE_TRAINER,
-    ("Trainer.log",),
-)
 
 LIGHTNING_TRAINERS = ("lightning.pytorch.trainer.trainer", "pytorch_lightning.trainer.trainer")
-LIGHTNING_LOG = Patch(
-    versions.LIGHTNING,
-    "Collects logged values. It changes the class, to cover nested and copied modules.",
-    ("lightning.pytorch", "pytorch_lightning"),
-    ("LightningModule.log",),
-)

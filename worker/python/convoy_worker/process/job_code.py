@@ -22,8 +22,6 @@ class Job:
     is_main = False
     # Whether the script runs only for a check, which removes its log folders afterwards.
     is_check = False
-    # Whether Convoy has intercepted the start of the script's Trainer.
-    has_trainer = False
     # How this kind of script can batch samples of different shapes, once the kind is known.
     collate_cures: tuple[str, ...] = ()
 

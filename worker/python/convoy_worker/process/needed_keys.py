@@ -4,8 +4,6 @@
 
 import json
 
-from convoy_worker.process.job_code import Job
-
 NEEDED: dict[str, str] = {}
 
 
@@ -17,15 +15,6 @@ def need(key: str, value: object) -> None:
 def withdraw(key: str) -> None:
     """Leaves `key` to the user, although it has been recorded."""
     NEEDED.pop(key, None)
-
-
-def suggest_step_form() -> None:
-    """Called after the script has failed its check. The Trainer's own loop may be able to run what
-    the form "loss" can't, such as a step that changes weights.
-    """
-    lacks_files = any(key.startswith("data.") for key in NEEDED)
-    if Job.has_trainer and not lacks_files:
-        need("python.form", "step")
 
 
 def needed_keys() -> dict[str, str]:

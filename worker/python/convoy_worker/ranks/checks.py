@@ -73,11 +73,9 @@ class RankChecks(Checks):
         self.ranks = replica.ranks
         self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
         # Whether the user wrote `setup()`, so that a hint may tell them to add to its dict. Convoy
-        # supplies it for the shorthand, for a Trainer, and for a LightningModule, whose adapter
-        # sets `saved_attributes`.
+        # supplies it for the shorthand and for a Trainer.
         self.is_trainer = self.ranks.get(0).state.tracker is not None
-        saves_attributes = self.is_trainer or replica.script.saved_attributes is not None
-        self.has_own_setup = not (replica.shorthand or saves_attributes)
+        self.has_own_setup = not (replica.shorthand or self.is_trainer)
         self.function = "step()" if self.has_own_setup else self.terms.loss
         self.model_cures = [self.terms.unsaved_rank_value_cure]
         if self.has_own_setup:
@@ -91,7 +89,7 @@ class RankChecks(Checks):
         self.passed_checks: Counter[tuple[str, int]] = Counter()
         # The saved attributes of a LightningModule or a callback may include timestamps, so in that
         # case probes ignore the plain values in a rank's state.
-        self.may_store_times = saves_attributes
+        self.may_store_times = self.is_trainer
         if self.is_trainer:
             # The first `setup()` may have added some.
             self.attributes.skipped_ids.update(map(id, replica.script.ignored_objects))
@@ -116,14 +114,7 @@ class RankChecks(Checks):
             modules | unsaved | self.attributes.roots, self.attributes.modules.values()
         )
         attributes.skipped_ids = local.state.saved_ids()
-        # Leave out the attributes of a LightningModule that are saved with the state.
-        list_saved = self.replica.script.saved_attributes
-        saved = list_saved(local.state.root) if list_saved else set()
-        return {
-            path: value
-            for path, value in attributes.snapshot().items()
-            if model_attribute_of(path) not in saved
-        }
+        return attributes.snapshot()
 
     def trainer_snapshot(self, local: LocalRank | None) -> Snapshot:
         """Lists only changes, because the globals lead to the script's own Trainer, which is full
@@ -387,9 +378,3 @@ class RankChecks(Checks):
         with noting(Note(cause, [self.terms.unsaved_evaluation_cure])):
             rebuilt = self.probe_evaluation(validation, step)
         return stable_differences(trained, rebuilt, lambda: self.probe_evaluation(validation, step))
-
-
-def model_attribute_of(path: str) -> str | None:
-    """Returns "head" for the path "model.head.scale", and None for a path outside the model."""
-    match = MODEL_ATTRIBUTE.match(path)
-    return match[1] if match else None

@@ -38,6 +38,7 @@ from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.ranks.fork import Parent, load_with_own_schedules
 from convoy_worker.ranks.libraries import accelerate, installation
 from convoy_worker.ranks.local_ranks import LocalRank, LocalRanks
+from convoy_worker.ranks.migrations import migrate
 from convoy_worker.ranks.own_tensors import own_tensors
 from convoy_worker.ranks.readout import Readout
 from convoy_worker.ranks.refusals import refuse_uneven_ranks, refuse_unfetched_average
@@ -47,6 +48,7 @@ from convoy_worker.ranks.state import Captured
 from convoy_worker.ranks.step import RankProgress, StepResult, TrainedStep, Work, parse_result
 from convoy_worker.ranks.trainer_loop import TrainerLoopReplica
 from convoy_worker.script import hook_files
+from convoy_worker.script.contract import form_of
 from convoy_worker.state.encoding import JSON_NAME, ROOT
 from convoy_worker.tensors.compilation import turn_off_cuda_graphs
 from convoy_worker.tensors.gpu import Downloads
@@ -66,10 +68,9 @@ class RankReplica(TrainerLoopReplica):
         data_parallel.install()
         if self.device.type != "cpu" and self.data_shards > 1:
             turn_off_cuda_graphs(warn)
-        has_own_loop = self.python.get("form") == "step"
-        if has_own_loop and self.python.get("main"):
+        if self.python.get("main"):
             accelerate.hide_ranks()
-        installation.install(has_own_loop)
+        installation.install(has_own_loop=form_of(self.python) == "step")
 
     def adapt_script(self) -> None:
         # A script in the "loss" form defines `loss()`; `Shorthand` supplies `setup()` and `step()`.
@@ -88,7 +89,6 @@ class RankReplica(TrainerLoopReplica):
         self.ranks = LocalRanks(
             self.script, self.setup, self.training["seed"], self.script.schedule_settings()
         )
-        self.script.state_of_rank_zero = lambda: self.ranks.get_as_rank_zero(0).state.root
         first = self.ranks.get(0).state
         refuse_unfetched_average(first, self.refusals.refuse)
         self.sizes = [parameter.numel() for parameter in first.optimized_parameters()]
@@ -145,7 +145,7 @@ class RankReplica(TrainerLoopReplica):
         of the optimizer and scheduler settings) differs from the parent's, its own settings apply.
         """
         snapshot = self.ranks.snapshot
-        update, description = snapshot.read(tensors, is_fork)
+        update, description = snapshot.read(migrate(self.ranks, tensors, is_fork), is_fork)
         if is_fork:
             parent = Parent(self.script, Recipe(*description["recipe"]), len(description["large"]))
             parent.warn_of_other_ranks()

@@ -37,7 +37,7 @@ class Shorthand:
         optimization = Optimization(
             replica.script, uncompiled(model), replica.steps, replica.python.get("clip_norm")
         )
-        check_needs_no_mode(replica.script, optimization.optimizer)
+        check_needs_no_mode(optimization.optimizer)
         self.monitors = optimization.monitors()
         self.optimizations[Rank.current] = optimization
         # This averages the gradients over all ranks, in place of DDP. The constructor adds it to

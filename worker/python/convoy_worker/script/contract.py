@@ -54,10 +54,15 @@ PORTED_FUNCTIONS = (
 PROVIDED = ("epochs", "global_batch", "device", "steps_per_epoch", "progress", "metrics")
 
 
+def form_of(python: dict[str, Any]) -> str:
+    """`python` is that table of a spec. A Trainer's adapter always supplies the "step" form."""
+    return "step" if python.get("main") else str(python.get("form", "loss"))
+
+
 def contract_for(python: dict[str, Any]) -> dict[str, tuple[str, ...]]:
     """The functions that Convoy calls, given the [python] table of a spec."""
     contract: dict[str, tuple[str, ...]] = dict(CONTRACT)
-    if python.get("form") == "step":
+    if form_of(python) == "step":
         for name in MODEL_FUNCTIONS:
             del contract[name]
         contract.update(STEP_FUNCTIONS)

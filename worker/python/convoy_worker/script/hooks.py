@@ -13,24 +13,10 @@ State = dict[str, Any]
 
 class Hooks:
     def __init__(self, form: str) -> None:
-        # A spare worker, which has no samples in a step, calls this instead of `loss`. The
-        # Lightning adapter sets it, to advance its Trainer's step count.
-        self.skip_loss: Callable[[Any], None] = lambda _progress: None
-        # Set for a script without ranks. An adapter calls this with the name of a collective that
-        # it has replaced, to warn about it.
-        self.note_collective: Callable[[str], None] = lambda _name: None
         # Takes a rank's state, and returns the first argument of `evaluate`.
         self.select_evaluated: Callable[[State], Any] = (
             (lambda state: state) if form == "step" else (lambda state: state["model"])
         )
-        # Set for a script with ranks. Returns the state of rank 0, which any worker can build.
-        self.state_of_rank_zero: Callable[[], State] = dict
-        # Set by an adapter that saves attributes of the model. Returns their names, given a rank's
-        # state.
-        self.saved_attributes: Callable[[State], set[str]] | None = None
-        # Set by an adapter whose `evaluate` returns raw outputs. Computes metrics from the outputs
-        # of all batches.
-        self.summarize_outputs: Callable[[list[Any]], dict[str, Any]] | None = None
         # Set by an adapter. Writes the files that are needed besides the weights to use the model.
         self.save_model_files: Callable[[Path], None] | None = None
         # With `python.decode`, replaces the script's `decode` and `validation_decode`. Takes a raw
@@ -58,5 +44,8 @@ class Hooks:
         # Set for a script with ranks. Takes a name, and an image as `report()` may return it. Those
         # of rank 0 become the job's images once their step is committed.
         self.log_image: Callable[[str, Any], None] = lambda _name, _image: None
+        # Takes a new rank's state and a `state.migrations.LossFormState`, and loads the latter into
+        # the former. The rank is alone, and what it writes is discarded.
+        self.load_loss_form: Callable[[State, Any], None] | None = None
         # Asked for each rank right after its step. If any says so, the job ends with that step.
         self.wants_to_stop: Callable[[State], bool] = lambda _state: False

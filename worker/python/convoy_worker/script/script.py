@@ -36,13 +36,14 @@ from convoy_worker.script.contract import (
     accepts,
     argument_names,
     contract_for,
+    form_of,
     is_function,
 )
 from convoy_worker.script.function_checks import check_functions
 from convoy_worker.script.hooks import Hooks
 from convoy_worker.script.importing import import_script, trains_at_import
 from convoy_worker.script.refusals import Refusals
-from convoy_worker.script.takeover import starts_a_trainer
+from convoy_worker.script.takeover import TrainerCall, starts_a_trainer
 from convoy_worker.script.terms import terms_for
 
 
@@ -54,7 +55,6 @@ class Script(Hooks):
         provided: dict[str, Any],
         warning_log: WarningLog,
         refusals: Refusals,
-        adapt: "Adapt",
     ) -> None:
         self.path = path
         python: dict[str, Any] = spec["python"]
@@ -65,7 +65,7 @@ class Script(Hooks):
         # `training`.
         self.provided = provided
         # "loss" or "step": which set of functions the script defines. See `contract`.
-        self.form: str = python.get("form", "loss")
+        self.form: str = form_of(python)
         # Whether each data shard (a fixed part of the batch) is one `torch.distributed` rank. A
         # rank's *state* is a dict of its model, its optimizer and the like.
         self.has_ranks: bool = self.form == "step" or python.get("ranks", False)
@@ -77,9 +77,13 @@ class Script(Hooks):
         # With `python.decode`, [data] has raw samples instead, and `has_data` is False.
         self.has_decode: bool = python.get("decode", False)
         self.data: dict[str, Any] = spec.get("data") or {}
+        self.is_main: bool = python.get("main", False)
         # The numbers of raw samples: in each training source, and in the training and the test
         # split. See `interface.import_script`.
         self.source_samples, test_samples = self.data.get("samples", ([], 0))
+        if self.is_main:
+            # A Trainer validates with the script's loader, also if the spec has `data.test`.
+            test_samples = 0
         self.stream_samples: tuple[int, int] = (sum(self.source_samples), test_samples)
         # The default of each parameter, or None if it has none that the spec could hold.
         self.defaults: dict[str, Any] = {}
@@ -107,21 +111,22 @@ class Script(Hooks):
         self.refusals = refusals
         self.refuse_unless_accepted = refusals.refuse
         self.arguments: list[str] = python.get("arguments", [])
-        self.is_main: bool = python.get("main", False)
         Job.is_main = self.is_main
-        # Whether each rank runs the loop of the script's own Trainer.
-        self.runs_trainer_loop = self.is_main and self.form == "step"
+        # Whether each rank runs the loop of a Trainer.
+        self.runs_trainer_loop = self.is_main
         arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
         self.command_line = CommandLine([str(path), *arguments])
         # `trainer_call` is the intercepted call that starts a Trainer, if the import made one.
         self.module, self.trainer_call = import_script(
             path, self.command_line, self.is_main, on_gpu=provided["device"].type != "cpu"
         )
-        Job.has_trainer = self.trainer_call is not None
         self.terms = terms_for(self.trainer_call)
         self.functions = self.find_functions()
         self.check_trainer()
         self.note_unused_functions()
+
+    def complete(self, adapt: "Adapt") -> None:
+        """Lets an adapter add its functions, and checks all of them."""
         adapt(self)
         Job.collate_cures = (self.terms.padding_cure,)
         check_functions(self)
@@ -131,6 +136,18 @@ class Script(Hooks):
             for name, function in self.functions.items()
         }
         self.check_parameters()
+
+    def use_default_trainer(self, call: TrainerCall) -> None:
+        """For a script with only a LightningModule, which then has the "step" form and ranks."""
+        self.trainer_call = call
+        self.terms = terms_for(call)
+        self.form = "step"
+        self.has_ranks = self.runs_trainer_loop = True
+        self.contract = contract_for(self.python | {"form": self.form})
+        self.contract["evaluate"] = CONTRACT["evaluate"]
+        self.functions = {
+            name: function for name, function in self.functions.items() if name in self.contract
+        }
 
     def find_functions(self) -> dict[str, Callable[..., Any]]:
         """The functions of the contract that the script itself defines."""

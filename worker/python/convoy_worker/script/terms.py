@@ -20,19 +20,14 @@ class Terms(NamedTuple):
     unsaved_evaluation_cure: str
     # The advice for a collate function that augments validation batches.
     random_collate_cure: str
-    # The advice for an update that only the script itself can make, as with two optimizers.
-    own_update_cure: str
     # The advice for a script in which Convoy finds no training data.
     no_data_cure: str
     # The advice for samples of different shapes, besides changing the dataset.
     padding_cure: str
-    # The advice for an optimizer that has none of the model's parameters.
-    other_model_cure: str
-    # The function that can take the code of a hook that runs around each step, if there is one.
-    step_hook: str | None
 
 
-STEP_FORM_CURE = 'to run the loop of the script\'s Trainer, set python.form = "step"'
+# For an update that only the script itself can make, as with two optimizers.
+OWN_UPDATE_CURE = "define setup() and step() instead"
 VALIDATION_MEMORY_CURE = (
     "the Trainer's validation ran out of memory, so lower its batch size, or keep less of each "
     "batch's output"
@@ -56,11 +51,8 @@ PORTED = Terms(
         "set such values from `progress` in evaluate() too, or keep them in a buffer"
     ),
     random_collate_cure="define validation_collate() if collate() applies MixUp or CutMix",
-    own_update_cure="define setup() and step() instead",
     no_data_cure="define dataset(), which returns the training samples",
     padding_cure="or pad them for each batch in collate(samples)",
-    other_model_cure="build the optimizer from the parameters() of its `model` argument",
-    step_hook="after_step(model, progress)",
 )
 LIGHTNING = Terms(
     loss="training_step()",
@@ -72,11 +64,8 @@ LIGHTNING = Terms(
     unsaved_rank_value_cure=LIGHTNING_STEP_CURE,
     unsaved_evaluation_cure=LIGHTNING_STEP_CURE,
     random_collate_cure="give their DataLoader a collate_fn without MixUp or CutMix",
-    own_update_cure="set self.automatic_optimization = False, and step in training_step()",
     no_data_cure="pass a DataLoader to fit()",
     padding_cure="or give the DataLoader a collate_fn that pads them",
-    other_model_cure="build the optimizer from self.parameters()",
-    step_hook=None,
 )
 HUGGING_FACE = Terms(
     loss="compute_loss()",
@@ -86,11 +75,8 @@ HUGGING_FACE = Terms(
     unsaved_rank_value_cure=HUGGING_FACE_STEP_CURE,
     unsaved_evaluation_cure=HUGGING_FACE_STEP_CURE,
     random_collate_cure="check whether data_collator masks or mixes samples",
-    own_update_cure="choose another optimizer",
     no_data_cure="pass train_dataset to the Trainer",
     padding_cure="or give the Trainer a data_collator that pads them",
-    other_model_cure="build the optimizer from the same model that the Trainer gets",
-    step_hook=None,
 )
 
 

@@ -42,12 +42,21 @@ def load_entries(model: nn.Module, prefix: str, tensors: Tensors, extra: dict[st
     load_state_dict(model, entries, prefix)
 
 
-def check_version(tensors: Tensors, version: int) -> None:
+def stored_entries(tensors: Tensors) -> dict[str, Any]:
+    """The top level of a state's JSON. Only its numbers and strings need no `Decoder`."""
     if JSON_NAME not in tensors:
         raise StateMismatch("can't restore this checkpoint: it was not saved by a Python script")
     # `Encoder` stores a dict as ["dict", [[key, value], ...]].
     _, entries = json.loads(to_text(tensors[JSON_NAME]))
-    stored = dict(entries)["version"]
+    return dict(entries)
+
+
+def is_loss_form(tensors: Tensors) -> bool:
+    return bool(stored_entries(tensors)["version"] == VERSION)
+
+
+def check_version(tensors: Tensors, version: int) -> None:
+    stored = stored_entries(tensors)["version"]
     if stored > RANKS_VERSION:
         raise StateMismatch(
             f"the saved state has format version {stored}, but this worker reads up to "

@@ -15,6 +15,7 @@ from torch.optim import Optimizer
 
 from convoy_worker.process.errors import Code, ScriptError, return_cures
 from convoy_worker.script.script import Script
+from convoy_worker.script.terms import OWN_UPDATE_CURE
 from convoy_worker.state.optimizer_wrappers import (
     put_back_groups,
     with_groups_of,
@@ -46,14 +47,14 @@ class Optimization:
             raise ScriptError(
                 f"{type(self.optimizer).__name__} needs a closure, but Convoy computes the loss "
                 "once per step",
-                hint=script.terms.own_update_cure,
+                hint=OWN_UPDATE_CURE,
                 code=Code.UNSUPPORTED_FEATURE,
             )
         entries = schedulers if isinstance(schedulers, tuple | list) else [schedulers]
         if any(hasattr(entry, "param_groups") for entry in entries):
             raise ScriptError(
                 "optimizer() returns two optimizers, but only one is supported",
-                hint=f"use parameter groups, or {script.terms.own_update_cure}",
+                hint=f"use parameter groups, or {OWN_UPDATE_CURE}",
                 code=Code.UNSUPPORTED_FEATURE,
             )
         self.schedules = [
@@ -65,7 +66,7 @@ class Optimization:
             raise ScriptError(
                 "none of the optimizer's parameters belongs to the model that is trained",
                 hint=[
-                    script.terms.other_model_cure,
+                    "build the optimizer from the parameters() of its `model` argument",
                     "to train a separate tensor, make it an nn.Parameter of the model",
                 ],
                 code=Code.UNSAVED_STATE,

@@ -7,7 +7,7 @@ from typing import Any
 from torch import nn
 
 from convoy_worker.process.errors import Code, ScriptError
-from convoy_worker.script.script import Script
+from convoy_worker.script.terms import OWN_UPDATE_CURE
 
 MODE_CURE = (
     "begin each step with the optimizer's train(), and end the last step of each epoch with its "
@@ -15,7 +15,7 @@ MODE_CURE = (
 )
 
 
-def check_needs_no_mode(script: Script, optimizer: Any) -> None:
+def check_needs_no_mode(optimizer: Any) -> None:
     """For the "loss" form, in which nothing would call the optimizer's `eval()`."""
     # Accelerate's wrapper has both methods, whichever optimizer it wraps.
     if type(optimizer).__name__ == "AcceleratedOptimizer":
@@ -25,6 +25,6 @@ def check_needs_no_mode(script: Script, optimizer: Any) -> None:
         raise ScriptError(
             f"Convoy does not call {type(optimizer).__name__}.eval(), so evaluations and `convoy "
             "fetch` would use the training weights instead of the averaged ones",
-            hint=f"{script.terms.own_update_cure}; {MODE_CURE}",
+            hint=f"{OWN_UPDATE_CURE}; {MODE_CURE}",
             code=Code.UNSUPPORTED_FEATURE,
         )

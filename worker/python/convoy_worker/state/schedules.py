@@ -35,9 +35,6 @@ class Schedule:
     frequency: int = 1
     # The name of the metric that is passed to the scheduler, as `ReduceLROnPlateau` needs.
     monitor: str | None = None
-    # An adapter sets this if it has converted an interval of its Trainer's epochs into steps.
-    # timm's schedulers must still be told the number of those epochs.
-    steps_per_trainer_epoch: int = 1
 
     def advance(self, interval: str, completed: int, metrics: dict[str, float]) -> None:
         if interval != self.interval or completed % self.frequency:
@@ -45,11 +42,10 @@ class Schedule:
         if self.monitor:
             self.scheduler.step(metrics[self.monitor])
         elif is_timm_scheduler(self.scheduler):
-            count = completed // self.steps_per_trainer_epoch
             if self.scheduler.t_in_epochs:
-                self.scheduler.step(count)
+                self.scheduler.step(completed)
             else:
-                self.scheduler.step_update(count)
+                self.scheduler.step_update(completed)
         else:
             self.scheduler.step()
 

@@ -41,16 +41,15 @@ class CheckFiles:
 
     def logger_folders(self, loggers: list[Any]) -> list[Path]:
         names = [logger.save_dir for logger in loggers]
-        # Only then are these stand-ins. A real logger might start a run to name its `log_dir`.
-        if self.script.runs_trainer_loop:
-            names += [logger.log_dir for logger in loggers]
+        # These are stand-ins. A real logger might start a run to name its `log_dir`.
+        names += [logger.log_dir for logger in loggers]
         # A stand-in names the output folder if its own does not exist.
         return [Path(name) for name in names if name and Path(name) != reports.OUTPUT_FOLDER]
 
     def choose_evaluation_files(self, steps: int) -> None:
         if self.evaluation_scratch:
             self.evaluation_scratch.cleanup()
-        is_check = steps == 0 and self.script.is_main
+        is_check = steps == 0 and self.script.runs_trainer_loop
         self.evaluation_scratch = tempfile.TemporaryDirectory() if is_check else None
 
     def evaluation_files(self) -> contextlib.AbstractContextManager[None]:

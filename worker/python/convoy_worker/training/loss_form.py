@@ -13,7 +13,6 @@ from convoy_worker.data.samples import SampleResults, sample_results
 from convoy_worker.process.errors import ScriptError, list_names, return_cures
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
-from convoy_worker.script.terms import STEP_FORM_CURE
 
 # How autograd records `reduction="sum"`.
 SUM_REDUCTION = 2
@@ -40,12 +39,8 @@ def build_model(script: Script) -> nn.Module:
     if not script.has_ranks and any(
         isinstance(module, nn.SyncBatchNorm) for module in model.modules()
     ):
-        if script.is_main:
-            need("python.form", "step")
-            cure = STEP_FORM_CURE
-        else:
-            need("python.ranks", True)
-            cure = "to use whole-batch statistics, set python.ranks = true"
+        need("python.ranks", True)
+        cure = "to use whole-batch statistics, set python.ranks = true"
         if script.training["data_shards"] > 1:
             problem = "SyncBatchNorm sees only one data shard, like plain BatchNorm"
             script.refuse_unless_accepted("collectives", problem, cure)
@@ -63,8 +58,8 @@ def enter_training_mode(script: Script, model: nn.Module) -> None:
     if model.training and in_eval_mode:
         problem = f"{list_names(in_eval_mode)} will train in eval mode"
         weights = (weight for module in in_eval_mode.values() for weight in module.parameters())
-        # A Trainer keeps these modes too, but a ported loop may have called `train()`.
-        if script.is_main or not any(weight.requires_grad for weight in weights):
+        # The original loop may have called `train()`.
+        if not any(weight.requires_grad for weight in weights):
             script.notes.append(problem)
         else:
             script.refuse_unless_accepted(
@@ -122,9 +117,8 @@ def average_loss(loss: Any, samples: int | None) -> tuple[Tensor, SampleResults 
 
 
 def refuse_summed_loss(script: Script, loss: Tensor) -> None:
-    """A Trainer's script trains as under DDP, which also averages such sums."""
     shards: int = script.training["data_shards"]
-    if shards == 1 or script.trainer_call:
+    if shards == 1:
         return
     if has_summed_term(loss.grad_fn, script.training["global_batch"] // shards):
         script.refuse_unless_accepted(

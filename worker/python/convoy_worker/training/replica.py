@@ -35,6 +35,7 @@ from convoy_worker.process.lifecycle import importing_torch
 from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import WarningLog
 from convoy_worker.script.attributes import Attributes
+from convoy_worker.script.original_loop import refuse_other_batches
 from convoy_worker.script.refusals import Refusals
 from convoy_worker.script.script import Adapt, Script
 from convoy_worker.script.seeding import Seeder
@@ -64,11 +65,9 @@ class Replica(CheckFiles, BatchLoading, ABC):
         on_gpu: bool,
         classes: int | None,
         data_shards: int,
-        adapt: Adapt,
     ) -> None:
-        """Imports the script and opens its datasets. `classes` (the number of classes) is given
-        only if the data comes from Convoy's own readers instead. `adapt` adds the functions that
-        Lightning or Hugging Face supplies; see `frameworks.selection`.
+        """Imports the script. `classes` (the number of classes) is given only if the data comes
+        from Convoy's own readers. Call `open_data` next.
         """
         self.note_command()
         self.python = spec["python"]
@@ -101,7 +100,12 @@ class Replica(CheckFiles, BatchLoading, ABC):
         self.seeder.seed("import")
         # Fingerprints all code that is imported from here until `complete`, in `build`.
         self.sources = Sources(self.warning_log.warn)
-        self.script = Script(path, spec, provided, self.warning_log, self.refusals, adapt)
+        self.script = Script(path, spec, provided, self.warning_log, self.refusals)
+
+    def open_data(self, adapt: Adapt) -> None:
+        """`adapt` adds the functions of a Trainer; see `frameworks.selection`."""
+        data_shards = self.data_shards
+        self.script.complete(adapt)
         self.script.notes += versions.PYTHON.notes(platform.python_version())
         self.script.notes += versions.TORCH.notes(torch.__version__)
         if not self.script.is_main:
@@ -196,6 +200,9 @@ class Replica(CheckFiles, BatchLoading, ABC):
     def finish_epoch(self, steps: int, metrics: dict[str, float]) -> None:
         """Receives the results of the evaluation after `steps` steps."""
 
+    def has_ranks(self) -> bool:
+        return self.script.has_ranks
+
     def sample_counts(self) -> list[int]:
         """The numbers of training and validation samples. A sampler decides the first, if any."""
         return [
@@ -232,6 +239,7 @@ class Replica(CheckFiles, BatchLoading, ABC):
         datasets.size_hint = size_hint
         self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
         self.steps = script.steps = steps
+        refuse_other_batches(script, self.sample_counts()[0])
         self.cover_hook_files()
         roots = self.build_model()
         script.command_line.refuse_if_unread(script.refuse_unless_accepted)
@@ -328,7 +336,7 @@ class Replica(CheckFiles, BatchLoading, ABC):
                 lambda model: self.call_evaluate(model, batch), shard, ("evaluate", first_sample)
             )
         self.kernels.check_allocations()
-        self.evaluation.add(results, first_sample, samples)
+        self.evaluation.add(results, samples)
 
     def evaluation_memory_cure(self, samples: int) -> str:
         return (
@@ -354,10 +362,6 @@ class Replica(CheckFiles, BatchLoading, ABC):
                 return script.call("evaluate", model, batch)
             loss, _ = split_result(script.call("loss", model, batch, script.provided["progress"]))
             return {"loss": mean_of(loss)}
-
-    def summarizes_outputs(self) -> bool:
-        """Whether metrics are computed from the outputs of all batches at once."""
-        return self.script.summarize_outputs is not None
 
     def export_evaluation(self) -> Tensor:
         return self.evaluation.export()

@@ -65,7 +65,6 @@ functions! {
     }
     mod "process.needed_keys" {
         fn needed_keys() -> BTreeMap<String, String>;
-        fn suggest_step_form();
     }
     mod "interface" {
         fn import_script(
@@ -121,6 +120,7 @@ functions! {
 methods! {
     impl Replica as "training.replica.Replica" {
         // Loading.
+        fn has_ranks() -> bool;
         fn sample_counts() -> [u64; 2];
         fn step_validation_samples() -> u64;
         fn has_uncounted_validation() -> bool;
@@ -159,7 +159,6 @@ methods! {
         // Evaluation.
         fn begin_evaluation(steps: u64);
         fn evaluate(source: &BatchSource, shard: u32, first_sample: u64, samples: u64);
-        fn summarizes_outputs() -> bool;
         fn export_evaluation() -> TensorMemory;
         fn merge_evaluations(exports: Vec<Object>) -> NamedValues;
         fn choose_metrics(names: Vec<String>, max_count: usize, max_bytes: usize) -> Vec<String>;
@@ -188,7 +187,7 @@ methods! {
         fn begin_run(scales: Vec<f64>, limit: f32, idle_buckets: &[usize]);
         fn forward(batch: Object, step: u64, shard: u32, samples: usize) -> Object;
         fn backward(loss: Object, share: f64, loss_scale: f64, link: Link, is_last: bool);
-        fn contribute_zeros(step: u64, link: Link);
+        fn contribute_zeros(link: Link);
         fn read_results() -> RunResults;
         fn read_sample_results() -> Vec<SampleResults>;
         fn apply(step: u64, is_present: Option<Vec<bool>>, loss_scale: f64, kept_share: f64) -> f64;

@@ -62,7 +62,7 @@ class Worker:
         training = spec["training"]
         self.exchange = Exchange(connection)
         self.shards = training["data_shards"]
-        runs_trainer_loop = spec["python"].get("main") and spec["python"].get("form") == "step"
+        runs_trainer_loop = spec["python"].get("main", False)
         self.replica = interface.import_script(
             json.dumps(spec), True, False, None, self.shards, plans_all_draws=runs_trainer_loop
         )

@@ -1,1 +1,1 @@
-"""The adapter for Lightning. Its modules import torchmetrics, which Lightning requires."""
+"""The adapter for Lightning, which runs the real Trainer. Start reading at `adapter`."""

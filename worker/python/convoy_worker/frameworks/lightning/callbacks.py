@@ -1,10 +1,9 @@
 """Sorts a Trainer's callbacks into those that run in steps, and those whose job Convoy does."""
 
 import math
-import re
 from typing import Any
 
-from convoy_worker.frameworks.lightning.validation import metric_name
+from convoy_worker.frameworks.lightning.names import metric_name
 from convoy_worker.frameworks.recipe import Recipe
 from convoy_worker.process.needed_keys import need
 
@@ -53,6 +52,16 @@ def ranking_callback(trainer: Any) -> Any:
     return candidates[0] if candidates else None
 
 
+def plain_stopper(trainer: Any) -> Any:
+    """The EarlyStopping that `training.patience` can replace, or None."""
+    ranking = ranking_callback(trainer)
+    for stopper in of_kind(trainer, "EarlyStopping"):
+        is_ranking = ranking and (stopper.monitor, stopper.mode) == (ranking.monitor, ranking.mode)
+        if is_ranking and not stopper.min_delta:
+            return stopper
+    return None
+
+
 def declare_checkpoints(recipe: Recipe, trainer: Any) -> None:
     """Declares the metric that selects the best epoch, and which checkpoints to keep."""
     periodic = filter(needs_all_candidates, of_kind(trainer, "ModelCheckpoint"))
@@ -81,13 +90,3 @@ def needs_all_candidates(checkpoint: Any) -> bool:
     # A counter as the monitor selects the latest few.
     max_count = 1 if checkpoint.monitor in COUNTERS else MAX_BEST_CHECKPOINTS
     return bool(checkpoint.save_top_k == -1 or checkpoint.save_top_k > max_count or skips_epochs)
-
-
-def is_training_metric(name: str) -> bool:
-    """Guesses from the name. "train" must start a word, so that "constraint" does not match."""
-    return bool(re.search(r"(?<![a-z])train", name.lower()))
-
-
-def names_validation(name: str) -> bool:
-    """Whether the name shows that validation logs the metric. A plain "loss" may be training's."""
-    return "val" in name.lower() and not is_training_metric(name)

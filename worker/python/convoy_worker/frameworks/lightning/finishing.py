@@ -6,7 +6,6 @@ loaded, and offered to the checkpoint callbacks. The loggers then get the job's 
 A *pass* is one of the Trainer's epochs.
 """
 
-import functools
 import math
 from collections.abc import Callable
 from typing import Any
@@ -15,16 +14,16 @@ import torch
 
 from convoy_worker.frameworks.copying import TrainerCopier
 from convoy_worker.frameworks.job_result import Checkpoint, JobResult, TrainedSteps, warn
-from convoy_worker.frameworks.lightning.callbacks import of_kind, runs_in_steps
+from convoy_worker.frameworks.lightning import migrations
+from convoy_worker.frameworks.lightning.callbacks import plain_stopper, runs_in_steps
 from convoy_worker.frameworks.lightning.hooks import lightning_package
-from convoy_worker.frameworks.lightning.loop.loaders import OneBatch
-from convoy_worker.frameworks.lightning.loop.state import LoopState, trainer_state
-from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
-from convoy_worker.frameworks.lightning.validation import LOSS_NAMES, metric_name
+from convoy_worker.frameworks.lightning.names import LOSS_NAMES, metric_name
+from convoy_worker.frameworks.lightning.options import devices_per_node, node_count
+from convoy_worker.frameworks.lightning.rank_loaders import OneBatch
+from convoy_worker.frameworks.lightning.state import LoopState, trainer_state
 from convoy_worker.patches import finishing as patches
 from convoy_worker.patches import replacing
 from convoy_worker.script.takeover import TrainerCall
-from convoy_worker.state.schedules import Schedule
 
 # The hooks in which a script may split its data at random.
 DATA_HOOKS = ("setup", "train_dataloader", "val_dataloader")
@@ -59,7 +58,7 @@ class Replay:
         self.result = result
         # The name under which the module logs the metric that Convoy calls "loss".
         self.loss_name = LOSS_NAMES[0]
-        # Only in the "step" form.
+        # None for a job that has ended under a release that imitated the Trainer.
         self.loop_state: LoopState | None = None
 
     def run(self, _run_stage: Callable[[], None]) -> None:
@@ -72,13 +71,13 @@ class Replay:
         self.check_first_rate()
         loop.on_run_start()
         self.result.restore_files()
-        load = self.load_parts
-        if self.result.has_real_loop:
-            state = self.describe_state()
-            self.loop_state = state["loop"]
-            load = functools.partial(self.result.load_state, state=state)
+        state = self.describe_state() if self.result.has_real_loop else {}
+        self.loop_state = state.get("loop")
         for checkpoint in self.result.checkpoints:
-            load(checkpoint)
+            if checkpoint.has_loss_form():
+                self.load_loss_form(checkpoint)
+            else:
+                self.result.load_state(checkpoint, state)
             if checkpoint.step == self.result.steps:
                 self.end_skipped_pass()
             self.offer_checkpoint(checkpoint.step)
@@ -86,8 +85,8 @@ class Replay:
         self.find_loss_name(list(trainer.callback_metrics))
         for callback in self.model_checkpoints():
             self.warn_of_lost_best(callback)
-        if not self.result.has_real_loop:
-            self.update_stoppers()
+        if self.result.has_patience:
+            self.update_stopper()
         self.log_history()
         loop.restarting = False
         loop.on_run_end()
@@ -176,20 +175,12 @@ class Replay:
 
     def training_metrics(self, entry: TrainedSteps) -> dict[str, float]:
         """The values of these steps, with any prefix "train/" that Convoy has removed."""
-        values = dict(entry.values)
-        if self.loop_state:
-            names = self.loop_state.own_names
-            reserved = {"loss": entry.loss, "learning_rate": entry.learning_rate}
-            values |= {name: value for name, value in reserved.items() if name in names}
-            return {names.get(name, name): value for name, value in values.items()}
-        # The "loss" form stores no names. A module that logs "val/loss" likely uses the prefix.
-        prefix = "train/" if self.loss_name.endswith("/loss") else ""
-        if not any("loss" in name for name in values):
-            values["loss"] = entry.loss
-        return {
-            name if name.startswith("train") else prefix + name: value
-            for name, value in values.items()
-        }
+        if not self.loop_state:
+            return migrations.guess_names(entry.values, entry.loss, self.loss_name)
+        names = self.loop_state.own_names
+        reserved = {"loss": entry.loss, "learning_rate": entry.learning_rate}
+        values = entry.values | {name: value for name, value in reserved.items() if name in names}
+        return {names.get(name, name): value for name, value in values.items()}
 
     def describe_state(self) -> dict[str, Any]:
         trainer = self.trainer
@@ -202,49 +193,15 @@ class Replay:
         copier.use_originals()
         return trainer_state(trainer, copier)
 
-    def load_parts(self, checkpoint: Checkpoint) -> None:
-        """Loads a checkpoint of the "loss" form, which has none of the Trainer's own state."""
+    def load_loss_form(self, checkpoint: Checkpoint) -> None:
         trainer = self.trainer
-        schedules = [self.schedule_of(config) for config in trainer.lr_scheduler_configs]
-        optimizer = trainer.optimizers[0]
-        self.result.load_parts(checkpoint, trainer.lightning_module, optimizer, schedules)
-        self.set_progress(checkpoint.step)
+        migrations.load_result(trainer, self.result, checkpoint, self.steps_per_pass())
         earlier = [entry for entry in self.result.training if entry.step <= checkpoint.step]
         metrics = self.training_metrics(earlier[-1]) if earlier else {}
         metrics |= self.validation_metrics(checkpoint.step)
         tensors = {name: torch.tensor(float(value)) for name, value in metrics.items()}
         trainer.callback_metrics.update(tensors)
         trainer.logged_metrics.update(tensors)
-        trainer.should_stop = self.result.stopped_early and checkpoint.step == self.result.steps
-
-    def schedule_of(self, config: Any) -> Schedule:
-        # The job counts other epochs in steps. The Trainer saves before it steps on a plateau.
-        if self.result.steps_per_pass is None or config.reduce_on_plateau:
-            return Schedule(config.scheduler)
-        return Schedule(config.scheduler, config.interval, config.frequency)
-
-    def set_progress(self, step: int) -> None:
-        """Sets the loops' counters to their values after `step`, and the pass that it ends."""
-        trainer = self.trainer
-        loop = trainer.fit_loop.epoch_loop
-        earlier_passes, steps_in_pass = divmod(step - 1, self.steps_per_pass())
-        steps_in_pass += 1
-        ends_pass = steps_in_pass == self.steps_per_pass()
-        accumulation = trainer.accumulate_grad_batches
-        pass_batches = min(self.steps_per_pass() * accumulation, trainer.num_training_batches)
-        batches = min(steps_in_pass * accumulation, pass_batches)
-        set_counts(loop.batch_progress, earlier_passes * pass_batches + batches, batches)
-        loop.batch_progress.is_last_batch = ends_pass
-        optimizer_progress = loop.automatic_optimization.optim_progress.optimizer
-        set_counts(optimizer_progress.step, step, steps_in_pass)
-        set_counts(optimizer_progress.zero_grad, step, steps_in_pass)
-        loop._batches_that_stepped = step
-        epochs = trainer.fit_loop.epoch_progress
-        set_counts(epochs, earlier_passes + 1, earlier_passes + 1)
-        # The Trainer also ends a pass that it has stopped in.
-        if not ends_pass and step != self.result.steps:
-            for tracker in (epochs.total, epochs.current):
-                tracker.processed = tracker.completed = earlier_passes
 
     def offer_checkpoint(self, step: int) -> None:
         """Calls the checkpoint callbacks as the Trainer did in the loaded step."""
@@ -319,21 +276,27 @@ class Replay:
                 "checkpoints.keep_best = 1",
             )
 
-    def update_stoppers(self) -> None:
-        """In the "loss" form, the job has stopped in their place. Scripts read their results."""
-        kind = lightning_package(self.trainer.lightning_module).callbacks.EarlyStopping
-        for stopper in filter(lambda callback: isinstance(callback, kind), self.trainer.callbacks):
-            for step in self.result.evaluations:
-                score = self.validation_metrics(step).get(stopper.monitor)
-                if score is not None:
-                    stopper._evaluate_stopping_criteria(torch.tensor(score))
-            if self.result.stopped_early:
-                stopper.stopped_epoch = self.trainer.current_epoch - 1
+    def update_stopper(self) -> None:
+        """With `training.patience`, the job has stopped in its place. Scripts read its results."""
+        stopper = plain_stopper(self.trainer)
+        if stopper is None:
+            return
+        stopper.wait_count = 0
+        stopper.best_score = torch.tensor(math.inf if stopper.mode == "min" else -math.inf)
+        for step in self.result.evaluations:
+            score = self.validation_metrics(step).get(stopper.monitor)
+            if score is not None:
+                stopper._evaluate_stopping_criteria(torch.tensor(score))
+        if self.result.stopped_early:
+            stopper.stopped_epoch = self.trainer.current_epoch - 1
+            self.trainer.should_stop = True
 
     def log_history(self) -> None:
         trainer = self.trainer
         rows = [(step, self.validation_metrics(step)) for step in self.result.evaluations]
-        rows = sorted(self.rate_rows() + self.training_rows() + rows, key=lambda row: row[0])
+        if not self.result.has_real_loop:
+            rows = migrations.rate_rows(trainer, self.result, self.steps_per_pass()) + rows
+        rows = sorted(self.training_rows() + rows, key=lambda row: row[0])
         # The job may have continued from a `ckpt_path`.
         first_step = trainer.fit_loop.epoch_loop._batches_that_stepped - self.result.steps
         for logger in trainer.loggers:
@@ -342,27 +305,6 @@ class Replay:
                 index = max(first_step, 0) + step - 1
                 logger.log_metrics(metrics | {"epoch": index // self.steps_per_pass()}, step=index)
             logger.save()
-
-    def rate_rows(self) -> list[tuple[int, dict[str, float]]]:
-        """What a LearningRateMonitor would have logged. In the "step" form, it has run itself."""
-        trainer = self.trainer
-        monitors = of_kind(trainer, "LearningRateMonitor")
-        if self.result.has_real_loop or not monitors:
-            return []
-        intervals = {config.interval for config in trainer.lr_scheduler_configs}
-        if monitors[0].logging_interval:
-            intervals = {monitors[0].logging_interval}
-        name = f"lr-{type(trainer.optimizers[0]).__name__}"
-        # It logs in the first step of each pass, or else in the last of each logging interval.
-        period, offset = self.steps_per_pass(), 1
-        if intervals != {"epoch"}:
-            period, offset = trainer.log_every_n_steps, 0
-        rows = []
-        for entry in self.result.training:
-            end = entry.step - offset
-            if period and end // period != (end - entry.steps) // period:
-                rows.append((entry.step, {name: entry.learning_rate}))
-        return rows
 
     def training_rows(self) -> list[tuple[int, dict[str, float]]]:
         """The training metrics that the Trainer would have logged, with their steps."""
@@ -382,9 +324,3 @@ class Replay:
                 rows.append((entry.step, rare))
             previous = metrics
         return [(step, metrics) for step, metrics in rows if metrics]
-
-
-def set_counts(progress: Any, total: int, current: int) -> None:
-    """Sets all stages of one of Lightning's counters: ready, started and so on."""
-    for tracker, count in ((progress.total, total), (progress.current, current)):
-        vars(tracker).update(dict.fromkeys(vars(tracker), count))

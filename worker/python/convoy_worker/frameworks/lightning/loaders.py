@@ -1,5 +1,5 @@
-"""Takes the dataset, the collate function and the sampler out of a Lightning script's DataLoaders.
-Convoy forms the batches itself, so it refuses or warns of a loader's other settings.
+"""Takes the dataset, the collate function and the sampler out of a Trainer's training loader.
+Convoy forms the batches itself, so it refuses or warns of the loader's other settings.
 
 By default, Convoy takes every sample once per epoch, in its own order. It uses the training
 loader's sampler only if the spec sets `python.sampler` (`script.has_sampler`). A Trainer that does
@@ -14,21 +14,19 @@ from torch.utils import data
 
 from convoy_worker.data.pipelines.reading import is_streamed, sets_seeds
 from convoy_worker.frameworks import streams
-from convoy_worker.frameworks.lightning.hooks import as_list, overrides
-from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
-from convoy_worker.frameworks.lightning.unsupported import require_step_form
+from convoy_worker.frameworks.lightning.options import devices_per_node, node_count
 from convoy_worker.frameworks.recipe import Recipe, sampler_of
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
+from convoy_worker.script.takeover import TrainerCall
 
 DATA_MODULE_CURE = "define a LightningDataModule, or train_dataloader() in the module"
 TRAINING_HOOK = "train_dataloader"
-VALIDATION_HOOK = "val_dataloader"
 
 
 class Split(NamedTuple):
-    """The training or the validation data."""
+    """The training data."""
 
     dataset: Any
     collate: Callable[[list[Any]], Any]
@@ -38,26 +36,14 @@ class Split(NamedTuple):
     is_ordered: bool = False
 
 
-def call_loader_hook(script: Script, owner: Any, hook: str) -> "data.DataLoader[Any] | None":
-    """The loader that a module or data module returns from `hook`, if any."""
-    loaders = as_list(getattr(owner, hook)()) if overrides(owner, hook) else []
-    if not loaders:
-        return None
-    if len(loaders) > 1 or not is_loader(loaders[0]):
-        if hook == VALIDATION_HOOK and script.is_main:
-            require_step_form(f"{hook}() does not return one DataLoader")
-        raise ScriptError(
-            f"{hook}() must return one DataLoader",
-            hint="join several data sets with ConcatDataset or StackDataset",
-            code=Code.UNSUPPORTED_FEATURE,
-        )
-    return loaders[0]
+class DefaultLoader(data.DataLoader[Any]):
+    """For a plain dataset. Its batch size comes from the spec, and not from the script."""
 
 
-def require_batches(loader: "data.DataLoader[Any]", hook: str) -> None:
+def require_batches(loader: "data.DataLoader[Any]") -> None:
     if loader.batch_sampler is None:
         raise ScriptError(
-            f"{hook}() has batch_size=None, but Convoy forms the batches",
+            f"{TRAINING_HOOK}() has batch_size=None, but Convoy forms the batches",
             hint="let the data set return single samples, and set a batch_size",
             code=Code.UNSUPPORTED_FEATURE,
         )
@@ -68,13 +54,10 @@ def is_loader(value: Any) -> bool:
     return isinstance(value, data.DataLoader) or is_streamed(value)
 
 
-def replace_stream(script: Script, loader: Any, hook: str) -> Any:
+def replace_stream(script: Script, call: TrainerCall, loader: Any) -> Any:
     """Replaces a loader that streams; see `streams`."""
-    call = script.trainer_call
-    if not (call and is_streamed(loader)):
+    if not is_streamed(loader):
         return loader
-    if hook == VALIDATION_HOOK:
-        return streams.validation_loader(script, loader, require_step_form)
     trainer = call.trainer
     if trainer.overfit_batches:
         raise ScriptError(
@@ -93,27 +76,41 @@ def replace_stream(script: Script, loader: Any, hook: str) -> Any:
     return streams.training_loader(script, loader, limits)
 
 
-def read_loader(script: Script, loader: "data.DataLoader[Any]", hook: str) -> Split:
+def read_loader(script: Script, call: TrainerCall, loader: "data.DataLoader[Any]") -> Split:
     # Expose the collate function as a global of the script, because Convoy searches the globals for
     # random generators to seed.
-    vars(script.module)[f"{hook}().collate_fn"] = loader.collate_fn
+    vars(script.module)[f"{TRAINING_HOOK}().collate_fn"] = loader.collate_fn
+    check_worker_init(script, loader)
     sampler = sampler_of(loader)
     if isinstance(sampler, data.SubsetRandomSampler):
         # The sampler selects a subset, probably as a train/validation split. Ignoring it would
         # train on the validation samples.
-        check_worker_init(script, loader, hook)
         return Split(data.Subset(loader.dataset, sampler.indices), loader.collate_fn)
-    check_settings(script, loader, hook)
-    is_ordered = hook == TRAINING_HOOK and trainer_keeps_order(script, loader)
-    if is_ordered:
+    is_ordered = trainer_keeps_order(call, loader)
+    if is_ordered and script.is_main:
         Recipe(script).declare("python.sampler", True)
+    elif is_ordered and not script.has_sampler:
+        refuse_order(
+            script, "unshuffled_data", f"{TRAINING_HOOK}() does not shuffle, but Convoy does"
+        )
+    elif not script.has_sampler and not takes_each_sample_once(sampler, loader.dataset):
+        refuse_order(
+            script,
+            "python.sampler",
+            f"Convoy takes every sample of {TRAINING_HOOK}() once per epoch, and ignores its "
+            f"{type(sampler).__name__}",
+        )
     return Split(loader.dataset, loader.collate_fn, loader, is_ordered)
 
 
-def trainer_keeps_order(script: Script, loader: "data.DataLoader[Any]") -> bool:
-    call = script.trainer_call
+def refuse_order(script: Script, name: str, what_changes: str) -> None:
+    need("python.sampler", True)
+    script.refuse_unless_accepted(name, what_changes, "set python.sampler = true")
+
+
+def trainer_keeps_order(call: TrainerCall, loader: "data.DataLoader[Any]") -> bool:
     sampler = sampler_of(loader)
-    if not (call and takes_each_sample_once(sampler, loader.dataset)):
+    if not takes_each_sample_once(sampler, loader.dataset):
         return False
     if call.options.get("overfit_batches"):
         return True
@@ -125,49 +122,15 @@ def trainer_keeps_order(script: Script, loader: "data.DataLoader[Any]") -> bool:
     return type(sampler) is data.SequentialSampler and not is_replaced
 
 
-def check_worker_init(script: Script, loader: "data.DataLoader[Any]", hook: str) -> None:
+def check_worker_init(script: Script, loader: "data.DataLoader[Any]") -> None:
     function = loader.worker_init_fn
-    problem = f"the worker_init_fn of {hook}() is not run"
+    problem = f"the worker_init_fn of {TRAINING_HOOK}() is not run"
     cure = "do its work in the dataset's __getitem__, when that first runs in a process"
     if function and sets_seeds(function):
         problem += ", and Convoy sets the seeds"
         script.warn(Code.IGNORED_CODE, problem, f"if it does more than set seeds, {cure}")
     elif function:
         script.refuse_unless_accepted("worker_init_fn", problem, cure)
-
-
-def check_settings(script: Script, loader: "data.DataLoader[Any]", hook: str) -> None:
-    check_worker_init(script, loader, hook)
-    is_sequential = type(sampler_of(loader)) is data.SequentialSampler
-    # With a Trainer, `trainer_keeps_order` decides.
-    if hook == TRAINING_HOOK and is_sequential and not script.is_main:
-        script.refuse_unless_accepted(
-            "unshuffled_data",
-            f"{hook}() does not shuffle, but Convoy does",
-            "if the order does not matter, pass shuffle=True to the DataLoader",
-            "to keep the order, let the script call Trainer.fit(), and set python.main = true",
-        )
-    if hook == TRAINING_HOOK and script.has_sampler:
-        return
-    sampler = sampler_of(loader)
-    if not takes_each_sample_once(sampler, loader.dataset):
-        if hook == VALIDATION_HOOK and script.is_main:
-            require_step_form(f"{hook}() has a {type(sampler).__name__}")
-        name, cure = "validation_sampler", "select or repeat samples with Subset"
-        if hook == TRAINING_HOOK:
-            # This only makes `convoy new` put the key in the spec; the running job is unaffected.
-            need("python.sampler", True)
-            name, cure = "python.sampler", "set python.sampler = true"
-        script.refuse_unless_accepted(
-            name,
-            f"Convoy takes every sample of {hook}() once per epoch, and ignores its "
-            f"{type(sampler).__name__}",
-            cure,
-        )
-    note = f"{hook}(): only dataset and collate_fn are used"
-    if loader.batch_size not in (script.training["global_batch"], Recipe(script).shard_size()):
-        note += f"; training.global_batch replaces batch_size={loader.batch_size}"
-    script.notes.append(note)
 
 
 def training_sampler(split: Split, dataset: Any) -> Any:
@@ -207,7 +170,7 @@ def no_data_error(script: Script) -> ScriptError:
     cures = [DATA_MODULE_CURE, script.terms.no_data_cure]
     cause = None
     has_trainer = any(b"Trainer(" in source for source in script.sources())
-    if has_trainer and not script.trainer_call:
+    if has_trainer and not script.is_main:
         cause = "it never called Trainer.fit()"
         cures.insert(
             0, "call trainer.fit(model, loader), as by calling main(), and set python.main = true"

@@ -1,4 +1,4 @@
-"""The settings of a Trainer that change its training, and that neither form can run. A spec must
+"""The settings of a Trainer that change its training, and that Convoy can't run. A spec must
 accept them by name.
 """
 
@@ -6,7 +6,7 @@ from typing import Any
 
 from convoy_worker.data.pipelines.stream import Stream
 from convoy_worker.frameworks.lightning.callbacks import FINDERS, is_kind, of_kind
-from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
+from convoy_worker.frameworks.lightning.options import devices_per_node, node_count
 from convoy_worker.frameworks.recipe import sampler_of
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall

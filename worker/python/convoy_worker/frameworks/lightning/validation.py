@@ -1,178 +1,188 @@
-"""Combines what a LightningModule logs and collects during validation on all workers, as if one
-process had seen all batches.
+"""Runs the Trainer's validation loop on a rank, and reads the metrics that it leaves."""
 
-To *collect* is to append to a list attribute, as in `self.outputs.append(...)`, for use in
-`on_validation_epoch_end`. After each batch, `run_validation_step` takes those items out of the
-module, and the adapter stores them in `Records` with the logged values. Once Convoy has merged the
-records of all workers, `end_validation` puts the complete lists back for that hook.
-"""
+import contextlib
+from collections.abc import Callable, Iterator
+from typing import Any
 
-from collections.abc import Callable
-from typing import Any, NamedTuple
+import torch.distributed as dist
+from torch import Tensor
 
-import torch
-from torchmetrics import Metric
+from convoy_worker.distributed.rank import Rank
+from convoy_worker.frameworks.lightning.names import metric_name
+from convoy_worker.frameworks.lightning.state import find_metrics, forget_validation
+from convoy_worker.patches import replacing
+from convoy_worker.script.script import Script
 
-from convoy_worker.frameworks.lightning.unsupported import explaining_missing_logger
-from convoy_worker.process.errors import Code, ScriptError, list_names
-from convoy_worker.script.attributes import MODULE_INTERNALS, Attributes, Snapshot, differences
-
+# The batches of each loader in a validation that only shows which metrics there are.
+SAMPLED_BATCHES = 2
 REDUCTIONS: dict[str, Callable[[list[float]], float]] = {"sum": sum, "min": min, "max": max}
-# Logged names that Convoy treats as the validation loss.
-LOSS_NAMES = (
-    "val_loss",
-    "val/loss",
-    "valid_loss",
-    "valid/loss",
-    "validation_loss",
-    "validation/loss",
-    "loss_val",
-    "loss/val",
-)
 
 
-class LoggedValue(NamedTuple):
-    """One call of `self.log` during validation."""
+class Validation:
+    def __init__(self, script: Script, trainer: Any, monitor: str | None) -> None:
+        """`monitor` is the metric that selects the best epoch. Training may log it too."""
+        self.script = script
+        self.trainer = trainer
+        self.loop = trainer.fit_loop.epoch_loop.val_loop
+        self.monitor = monitor
+        # The names that the current step's validation has logged; None if it has had none.
+        self.names: list[str] | None = None
+        # The torchmetrics objects that this validation has updated.
+        self.updated: list[Any] = []
+        self.has_batches = False
 
-    name: str
-    # "mean", "metric", or a key of REDUCTIONS.
-    reduction: str
-    # A number, or for "metric" the path of that metric in the module.
-    value: Any
-    # The batch size, if it is known.
-    weight: int | None
+    def loaders(self) -> list[Any]:
+        combined = self.loop._combined_loader
+        return [] if combined is None else list(combined.flattened)
+
+    def open_loaders(self) -> None:
+        with self.trainer.strategy.reading_data():
+            self.loop.setup_data()
+            own_part = (self.trainer.world_size, self.trainer.global_rank)
+        for loader in self.loaders():
+            sampler = getattr(loader, "sampler", None)
+            part = (getattr(sampler, "num_replicas", 1), getattr(sampler, "rank", 0))
+            if part not in (own_part, (1, 0)):
+                self.script.refuse_unless_accepted(
+                    "validation_sampler",
+                    f"the {type(sampler).__name__} of a validation loader was built for rank 0, so "
+                    "the metrics cover only that rank's samples",
+                    "remove the sampler, since the Trainer adds one where it is needed",
+                )
+
+    @contextlib.contextmanager
+    def on_all_samples(self) -> Iterator[None]:
+        """For a rank that has to validate without the others."""
+        with (
+            replacing(self.trainer.strategy, divides_data=False),
+            replacing(self.loop, _combined_loader=None, _max_batches=[]),
+        ):
+            self.open_loaders()
+            yield
+
+    def before_batch(self) -> None:
+        if self.trainer.sanity_checking:
+            return
+        self.script.note_validation_batch()
+        if not self.has_batches:
+            # As in DDP, this follows the hooks that may swap in an average of the weights.
+            self.trainer.strategy.share_buffers()
+        self.has_batches = True
+
+    @contextlib.contextmanager
+    def watching(self, is_short: bool) -> Iterator[None]:
+        """Surrounds code that may run the validation loop."""
+        self.has_batches = False
+        counts = [(metric, metric._update_count) for _, metric in find_metrics(self.trainer)]
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(self.trainer.strategy.reading_data())
+            if is_short:
+                stack.enter_context(self.without_processes())
+                batches = [min(count, SAMPLED_BATCHES) for count in self.loop._max_batches]
+                stack.enter_context(replacing(self.loop, _max_batches=batches))
+            yield
+        if self.has_batches:
+            results = self.loop._results
+            logged = [result for result in results.values() if result.meta.on_epoch]
+            self.names = [results._forked_name(result, False)[0] for result in logged]
+            self.updated = [metric for metric, count in counts if metric._update_count != count]
+        forget_validation(self.trainer)
+
+    @contextlib.contextmanager
+    def without_processes(self) -> Iterator[None]:
+        """Starting a loader's processes takes longer than reading a few batches."""
+        with contextlib.ExitStack() as stack:
+            for loader in self.loaders():
+                if getattr(loader, "num_workers", 0):
+                    stack.enter_context(replacing(loader, num_workers=0))
+                    stack.enter_context(replacing(loader, timeout=0))
+            yield
+
+    @contextlib.contextmanager
+    def keeping_results_whole(self) -> Iterator[None]:
+        """If every rank has seen all samples, a later `compute` must not add up their counts."""
+        with contextlib.ExitStack() as stack:
+            for metric in [] if self.trainer.strategy.divides_data else self.updated:
+                stack.enter_context(replacing(metric, distributed_available_fn=lambda: False))
+            yield
+
+    def take_metrics(self, ends_epoch: bool) -> dict[str, float] | None:
+        """The step's metrics, or None if it has none."""
+        names, self.names = self.names, None
+        self.updated = []
+        if names is None and (self.trainer.enable_validation or not ends_epoch):
+            return None
+        values = self.trainer._logger_connector._callback_metrics
+        metrics = {}
+        monitors = [self.monitor] if self.monitor else []
+        for name in sorted(names or []) + monitors:
+            value = values.get(name)
+            if isinstance(value, Tensor) and value.numel() == 1:
+                metrics[metric_name(name)] = float(value)
+        return metrics
+
+    def sample_metrics(self) -> dict[str, float]:
+        """Validates a few batches before training. The Trainer would not, so hooks may fail."""
+        if self.trainer.enable_validation:
+            self.trainer.validating = True
+            with contextlib.suppress(Exception), self.watching(is_short=True):
+                self.loop.run()
+            self.trainer.training = True
+        placeholder = {metric_name(self.monitor): 0.0} if self.monitor else {}
+        return placeholder | (self.take_metrics(ends_epoch=True) or {})
 
 
-class Records(Metric):
-    """Holds what each validation step logged and collected. It is a Metric so that Convoy merges it
-    across workers like any other: `Evaluation` resets it after each data shard (a fixed part of the
-    data), and finally concatenates the `batches` of all shards in order.
+def merge_training_results(trainer: Any) -> None:
+    """Makes what the ranks of a script for one device have logged in this epoch the values of whole
+    batches. Callbacks and schedulers then take the same decisions on all ranks.
     """
-
-    __hash__ = object.__hash__  # Metric's own hash fails on nested lists.
-
-    # For each batch: what it logged, and what it added to each list attribute.
-    batches: list[tuple[list[LoggedValue], dict[str, list[Any]]]]
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.add_state("batches", default=[], dist_reduce_fx=None)
-
-    def update(self, logged: list[LoggedValue], collected: dict[str, list[Any]]) -> None:
-        self.batches.append((logged, collected))
-
-    def logged_values(self) -> list[LoggedValue]:
-        # Values that came from another worker are plain tuples.
-        return [LoggedValue(*value) for logged, _ in self.batches for value in logged]
-
-    def compute(self) -> None:
-        """Unused: `Adapter.summarize` reads the state."""
-
-
-def metric_name(logged_name: str) -> str:
-    """Convoy's name for a logged metric. The validation loss is always named "loss"."""
-    return "loss" if logged_name in LOSS_NAMES else logged_name
+    results = trainer.fit_loop.epoch_loop._results
+    latest = trainer._logger_connector._callback_metrics
+    own: dict[tuple[str, str], float] = {}
+    reductions = {}
+    for key, result in results.items():
+        if result.is_tensor and result.meta.on_epoch and not result.has_reset:
+            own["total", key] = float(result.value)
+            reductions[key] = REDUCTIONS.get(result.meta.reduce_fx.__name__, sum)
+            own["samples", key] = float(vars(result).get("cumulated_batch_size", 0))
+    for name, value in latest.items():
+        if isinstance(value, Tensor) and value.ndim == 0 and value.is_floating_point():
+            own["latest", name] = float(value)
+    for (kind, key), values in gather_numbers(own).items():
+        if kind == "latest":
+            latest[key] = latest[key].new_tensor(sum(values) / len(values))
+            continue
+        result = results[key]
+        result._computed = None
+        if kind == "total":
+            result.value = result.value.new_tensor(reductions[key](values))
+        elif result.meta.is_mean_reduction:
+            result.cumulated_batch_size = result.cumulated_batch_size.new_tensor(sum(values))
 
 
-def own_attributes(module: Any) -> Snapshot:
-    """Describes the module's attributes, apart from those of every `nn.Module`, for comparison."""
-    attributes = vars(module).items()
-    roots = {f"self.{name}": value for name, value in attributes if name not in MODULE_INTERNALS}
-    return Attributes(roots).snapshot()
-
-
-def run_validation_step(
-    module: Any, step: Callable[[], None], checks_attributes: bool
-) -> dict[str, list[Any]]:
-    """Runs `step`. List attributes that start empty collect outputs for on_validation_epoch_end, so
-    this empties them again and returns their items. With `checks_attributes`, a change to any other
-    attribute is an error.
+def averaging_final_results(trainer: Any) -> contextlib.AbstractContextManager[None]:
+    """Averages over the ranks what `on_train_epoch_end` logs, before any callback monitors it. Such
+    a value is usually the mean of a list that has only the rank's own samples.
     """
-    before = own_attributes(module) if checks_attributes else None
-    empty_lists = [name for name, value in vars(module).items() if is_empty_list(value)]
-    step()
-    collected = {}
-    for name in empty_lists:
-        if not is_empty_list(getattr(module, name)):
-            collected[name] = getattr(module, name)
-        vars(module)[name] = []
-    changed = differences(before, own_attributes(module)) if before else []
-    if changed:
-        raise ScriptError(
-            f"validation_step changes {list_names(changed)}, but on_validation_epoch_end would "
-            "see only one worker's changes",
-            hint="use self.log, a torchmetrics Metric, or append to a list attribute that starts "
-            "empty",
-            code=Code.UNSUPPORTED_FEATURE,
-        )
-    return collected
+    hook = trainer.lightning_module.on_train_epoch_end
+    results = trainer.fit_loop.epoch_loop._results
+
+    def run_and_average() -> None:
+        hook()
+        own = {
+            key: float(result.value)
+            for key, result in results.items()
+            if result.is_tensor and result.meta.fx == "on_train_epoch_end"
+        }
+        for key, values in gather_numbers(own).items():
+            results[key]._computed = None
+            results[key].value = results[key].value.new_tensor(sum(values) / len(values))
+
+    return replacing(trainer.lightning_module, on_train_epoch_end=run_and_average)
 
 
-def is_empty_list(value: Any) -> bool:
-    return isinstance(value, list) and not value
-
-
-@explaining_missing_logger()
-def end_validation(module: Any, records: Records, metrics: dict[str, Any]) -> list[str]:
-    """Runs on_validation_epoch_end with the lists that all workers collected. Returns the names of
-    the attributes that the hook changed and the metrics that it updated, for a warning: those
-    changes are not saved. A change to the weights or the learning rate is an error.
-    """
-    lists: dict[str, list[Any]] = {}
-    for _, collected in records.batches:
-        for name, items in collected.items():
-            if items:
-                lists.setdefault(name, []).extend(items)
-    state = summarize_state(module)
-    attributes = own_attributes(module)
-    modes = [(child, child.training) for child in module.modules()]
-    updates = {path: metric.update_count for path, metric in metrics.items()}
-    vars(module).update(lists)
-    with torch.no_grad():
-        module.eval()
-        module.on_validation_epoch_end()
-        module.train()
-    vars(module).update({name: [] for name in lists})
-    for child, mode in modes:
-        child.training = mode
-    if summarize_state(module) != state:
-        raise ScriptError(
-            "on_validation_epoch_end must not change the model or the learning rate",
-            hint="change the rate with a scheduler, and the model in training_step() with "
-            "python.ranks = true",
-            code=Code.UNSUPPORTED_FEATURE,
-        )
-    changed = differences(attributes, own_attributes(module))
-    for path, metric in metrics.items():
-        if metric.update_count > updates[path]:
-            changed.append(f"self.{path}")
-    return changed
-
-
-def summarize_state(module: Any) -> list[Any]:
-    """A cheap value to compare, which changes with any learning rate, weight or buffer."""
-    summary = []
-    for optimizer in module.trainer.optimizers:
-        summary += [group.get("lr") for group in optimizer.param_groups]
-    for tensor in (*module.parameters(), *module.buffers()):
-        # Torch increments `_version` when a tensor is changed in place.
-        summary.append((tensor._version, tensor.requires_grad))
-    return summary
-
-
-def reduce_logged(logged: list[LoggedValue], metrics: dict[str, Any]) -> dict[str, Any]:
-    """Reduces the values to one per name. `metrics` has the module's metrics by path."""
-    by_name: dict[str, list[LoggedValue]] = {}
-    for entry in logged:
-        by_name.setdefault(entry.name, []).append(entry)
-    results = {}
-    for name, entries in by_name.items():
-        last = entries[-1]
-        if last.reduction == "metric":
-            results[name] = metrics[last.value].compute()
-        elif last.reduction == "mean":
-            total = sum(entry.value * (entry.weight or 1) for entry in entries)
-            results[name] = total / sum(entry.weight or 1 for entry in entries)
-        else:
-            results[name] = REDUCTIONS[last.reduction]([entry.value for entry in entries])
-    return results
+def gather_numbers(own: dict[Any, float]) -> dict[Any, list[float]]:
+    """For each key of this rank, the numbers of all ranks that have it."""
+    by_rank: list[Any] = [None] * Rank.world.size
+    dist.all_gather_object(by_rank, own)
+    return {key: [numbers[key] for numbers in by_rank if key in numbers] for key in own}

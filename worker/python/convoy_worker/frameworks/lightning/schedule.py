@@ -12,10 +12,10 @@ from typing import Any
 
 from torch.utils import data
 
+from convoy_worker.frameworks.batches import last_step_batches
 from convoy_worker.frameworks.lightning import callbacks
 from convoy_worker.frameworks.lightning.loaders import takes_each_sample_once
-from convoy_worker.frameworks.lightning.loop.template import Template
-from convoy_worker.frameworks.lightning.recipe import DEFAULT_EPOCHS, PRECISIONS
+from convoy_worker.frameworks.lightning.template import Template
 from convoy_worker.frameworks.recipe import (
     Recipe,
     batch_count,
@@ -24,6 +24,9 @@ from convoy_worker.frameworks.recipe import (
     sampler_of,
 )
 from convoy_worker.process.errors import ScriptError
+
+# Lightning's number of epochs if neither max_epochs nor max_steps is set.
+DEFAULT_EPOCHS = 1000
 
 
 class Schedule:
@@ -35,9 +38,14 @@ class Schedule:
         self.loader = loader = template.training_loader
         self.devices = template.hardware.devices * template.hardware.nodes
         self.has_plain_batches = type(loader.batch_sampler) is data.BatchSampler
-        self.batches_per_step: int = 1
-        if self.has_plain_batches:
-            self.batches_per_step = trainer.accumulate_grad_batches
+        own_accumulation: int = trainer.accumulate_grad_batches
+        plain_size = loader.batch_sampler.batch_size if self.has_plain_batches else None
+        # The batches of one update on each rank.
+        self.accumulation = self.recipe.batches_per_shard(plain_size, own_accumulation)
+        self.is_divided = self.accumulation < own_accumulation
+        # The batches of one step on each of the Trainer's devices, and on each rank.
+        self.batches_per_step = own_accumulation if self.has_plain_batches or self.is_divided else 1
+        self.batches_per_shard = self.accumulation if self.has_plain_batches else 1
         # These count the batches of one device in a pass.
         self.loader_batches = self.count_loader_batches()
         self.batches = self.limited(self.loader_batches, trainer.limit_train_batches, "TRAINING")
@@ -78,6 +86,18 @@ class Schedule:
             return None
         draws_per_batch = self.loader.batch_sampler.batch_size if self.has_plain_batches else 1
         return int(self.batches * self.devices * draws_per_batch)
+
+    def last_step_weight(self) -> float:
+        """The Trainer divides the losses of a pass's short last step by its whole accumulation.
+        This factor does the same for ranks that accumulate fewer batches.
+        """
+        training = self.script.training
+        if not (self.is_divided and self.has_plain_batches and training["plans_all_draws"]):
+            return 1.0
+        share = sum(self.script.last_shard_sizes) / training["global_batch"]
+        own_weight = math.ceil(share * self.batches_per_step) / self.batches_per_step
+        batches = last_step_batches(self.script, self.batches_per_shard)
+        return float(own_weight * self.batches_per_shard / batches)
 
     def find_start(self) -> tuple[int, int]:
         checkpoint = self.trainer._checkpoint_connector._loaded_checkpoint
@@ -131,16 +151,14 @@ class Schedule:
         recipe.declare_batch(size, self.batches_per_step, self.devices, self.template.module)
         drops_last = getattr(self.loader.batch_sampler, "drop_last", False)
         recipe.declare_drop_last(drops_last and self.draws_per_pass() is None, size)
+        if self.has_plain_batches and not self.script.has_decode:
+            draws = self.draws_per_pass() or batch_count(sampler_of(self.loader))
+            recipe.declare_last_batch(draws or len(self.loader.dataset), self.batches_per_shard)
         job = self.on_devices(recipe.job_devices(size, self.batches_per_step, self.devices))
         if self.trainer.max_epochs == self.trainer.max_steps == -1:
             recipe.leave_length_open(job.steps_per_pass, job.validation_interval())
         else:
             recipe.declare_length(job.steps, job.steps_per_pass, job.validation_interval())
-        # The Trainer applies its own precision, unless the spec asks for bf16.
-        if not self.has_mixed_bf16():
-            recipe.declare_optional("training.precision", None)
-        # EarlyStopping runs as a callback.
-        recipe.declare_optional("training.patience", None)
         callbacks.declare_checkpoints(recipe, self.trainer)
 
     def on_devices(self, devices: int) -> "Schedule":
@@ -153,9 +171,6 @@ class Schedule:
         other.first_step = self.first_step * self.devices // devices
         other.steps = other.count_steps()
         return other
-
-    def has_mixed_bf16(self) -> bool:
-        return PRECISIONS.get(str(self.template.call.options.get("precision"))) == "bf16"
 
     def validation_interval(self) -> int | None:
         """The steps between validations. The job can only validate at a constant interval."""

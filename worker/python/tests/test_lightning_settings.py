@@ -1,4 +1,4 @@
-"""Which form and settings a Lightning script gets, and what it must accept by name."""
+"""Which settings a Lightning script gets, and what it must accept by name."""
 
 import json
 
@@ -12,29 +12,6 @@ pytestmark = pytest.mark.usefixtures("lightning")
 
 STOPPER = "callbacks.EarlyStopping('val_loss', patience=2)"
 CHECKPOINT = "callbacks.ModelCheckpoint(monitor='seen', mode='max', save_top_k=3)"
-NEEDS_STEP_FORM = {
-    "the callback BackboneFinetuning": "fine_tune_and_average()",
-    "Module has on_train_epoch_start()": "Module.on_train_epoch_start = lambda self: None",
-    "BatchNorm": "OPTIONS['accumulate_grad_batches'] = 2",
-    "limit_train_batches": "OPTIONS['limit_train_batches'] = 2",
-    "the callback EarlyStopping": f"OPTIONS['callbacks'] += [{CHECKPOINT}, {STOPPER}]",
-    "the training metric train_loss": (
-        "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(monitor='train_loss')]"
-    ),
-    "does not return one DataLoader": (
-        "Module.val_dataloader = lambda self: [DataLoader(samples(4, 0))] * 2"
-    ),
-    "the metric loss": "OPTIONS['callbacks'] += [callbacks.EarlyStopping('loss')]",
-    "the short last step": """
-Module.has_batch_norm = False
-Module.train_dataloader = lambda self: DataLoader(samples(10, 0), 2, True, drop_last=True)
-OPTIONS["accumulate_grad_batches"] = 2""",
-    "in eval mode": "Module.training = property(lambda self: False, lambda self, mode: None)",
-    "uses wandb.log": "def note(self):\n    wandb.log({})\nModule.note = note",
-    "may return None": "def step(self, batch):\n    return None\nModule.training_step = step",
-    "uses self.logger": "def note(self):\n    self.logger.save()\nModule.note = note",
-    "changes weights": "def follow(self):\n    self.bias.data.mul_(0.9)\nModule.follow = follow",
-}
 REFUSED = {
     "strategy": "OPTIONS['strategy'] = 'fsdp'",
     "max_time": "OPTIONS['max_time'] = '00:01:00:00'",
@@ -56,15 +33,14 @@ def train_dataloader(self):
     return DataLoader(sampler.dataset, 4, sampler=sampler)
 Module.train_dataloader = train_dataloader
 OPTIONS["devices"] = 2"""
-# The code, the form, and the number of samples in an epoch.
+# The code, and the number of samples in an epoch.
 FIXED_ORDERS = [
-    ("", "loss", 20),
-    ("", "step", 20),
-    ("OPTIONS['limit_train_batches'] = 3", "step", 12),
-    (SHUFFLED + "OPTIONS['overfit_batches'] = 3", "step", 12),
-    (DIVIDED_IN_ORDER, "step", 20),
+    ("", 20),
+    ("OPTIONS['limit_train_batches'] = 3", 12),
+    (SHUFFLED + "OPTIONS['overfit_batches'] = 3", 12),
+    (DIVIDED_IN_ORDER, 20),
 ]
-# The code, and some of the keys that it implies in the "step" form.
+# The code, and some of the keys that it implies.
 LENGTHS = {
     "OPTIONS.update(max_epochs=None, max_steps=7.0)": {"steps": 7, "evaluate_every_steps": 5},
     "OPTIONS.update(val_check_interval=3, check_val_every_n_epoch=None)": {
@@ -131,13 +107,12 @@ CHOSEN_KEYS = (
 )
 
 
-def load(project, code, form, shards=1):
+def load(project, code, shards=1, has_short_batch=True):
     """Imports the script as a worker does, which takes less time than a whole check."""
     project.write("lightning_trainer.py", code, "main()")
-    python = {"main": True, "form": form}
-    project.set(python=python, training={"epochs": 3, "global_batch": 4})
+    project.set(python={"main": True}, training={"epochs": 3, "global_batch": 4})
     spec = json.dumps(project.spec)
-    return interface.import_script(spec, form == "step", False, None, shards).script
+    return interface.import_script(spec, True, False, None, shards, None, has_short_batch).script
 
 
 def refused_features(script):
@@ -149,145 +124,78 @@ def needed():
     return {key.partition(".")[2]: json.loads(value) for key, value in needed_keys().items()}
 
 
-@pytest.mark.parametrize("reason", NEEDS_STEP_FORM)
-def test_script_that_the_loss_form_would_change_asks_for_the_step_form(project, reason):
-    with pytest.raises(ScriptError) as caught:
-        load(project, NEEDS_STEP_FORM[reason], "loss").functions["dataset"]()
-    assert_contains(str(caught.value), reason, 'set python.form = "step"')
-    assert needed()["form"] == "step"
-
-
-def test_long_plateau_scheduler_that_counts_steps_asks_for_the_step_form(project):
-    code = """
-def configure_optimizers(self):
-    optimizer = torch.optim.SGD(self.parameters())
-    plateau = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer)
-    return [optimizer], [{"scheduler": plateau, "interval": "step", "monitor": "val_loss"}]
-Module.configure_optimizers = configure_optimizers"""
-    project.write("lightning_trainer.py", code, "main()").set(python={"main": True})
-    assert_contains(project.error(), "ReduceLROnPlateau follows a metric", 'python.form = "step"')
-
-
-def test_script_with_only_what_convoy_does_keeps_the_loss_form(project):
-    code = f"""
-OPTIONS.update(callbacks=[{STOPPER}, callbacks.LearningRateMonitor()], limit_test_batches=2)
-Module.val_dataloader = Module.train_dataloader
-Module.test_step = Module.on_fit_end = lambda *_: None"""
-    project.set(python={"sampler": True}, training={"patience": 2, "best_by": "loss"})
-    script = load(project, code, "loss")
-    assert "form" not in needed()
-    assert needed()["patience"] == 2
-    assert script.refusals.error() is None
-
-
 def test_checkpoint_selects_the_best_epoch_and_the_stopper_runs_as_a_callback(project):
-    load(project, f"OPTIONS['callbacks'] += [{STOPPER}, {CHECKPOINT}]", "step")
+    load(project, f"OPTIONS['callbacks'] += [{STOPPER}, {CHECKPOINT}]")
     assert {"best_by": "seen", "best_is": "highest", "keep_best": 3}.items() <= needed().items()
     assert "patience" not in needed()
 
 
 def test_stopper_whose_metric_may_be_missing_does_not_select_the_best_epoch(project):
     lenient = "callbacks.EarlyStopping('absent', strict=False)"
-    load(project, f"OPTIONS['callbacks'] += [{lenient}, {STOPPER}]", "step")
+    load(project, f"OPTIONS['callbacks'] += [{lenient}, {STOPPER}]")
     assert needed()["best_by"] == "loss"
 
 
 @pytest.mark.parametrize("code", LENGTHS)
 def test_length_and_batch_are_those_of_the_trainer(project, code):
-    load(project, code, "step")
+    load(project, code)
     assert LENGTHS[code].items() <= needed().items()
 
 
-def test_step_form_leaves_the_precision_to_the_trainer(project):
-    load(project, "OPTIONS['precision'] = '16-mixed'", "step")
+def test_precision_is_left_to_the_trainer(project):
+    load(project, "OPTIONS['precision'] = '16-mixed'")
     assert "precision" not in needed()
 
 
 @pytest.mark.parametrize("name", REFUSED)
 def test_setting_that_cannot_run_is_refused_by_name(project, name):
-    assert refused_features(load(project, REFUSED[name], "step")) == [name]
+    assert refused_features(load(project, REFUSED[name])) == [name]
 
 
 @pytest.mark.parametrize("case", CHECKED)
 def test_long_script_passes_the_check_without_a_change_to_its_training(project, case):
     project.write("lightning_trainer.py", CHECKED[case], "OPTIONS['logger'] = False", "main()")
-    project.set(python={"main": True, "form": "step"}, training={"data_shards": 1})
+    project.set(python={"main": True}, training={"data_shards": 1, "short_last_batch": True})
     project.choose(*CHOSEN_KEYS)
     report = project.validate()
     assert report["metrics"]
     assert not report.get("refusal")
 
 
-def test_hook_of_a_module_without_a_trainer_is_refused_by_name(project):
-    project.write("lightning_trainer.py", "Module.on_train_epoch_end = lambda self: None")
-    script = interface.import_script(json.dumps(project.spec), False, False, None, 4).script
-    script.functions["dataset"]()
-    assert {"on_train_epoch_end", "unshuffled_data"} <= script.refusals.found.keys()
-
-
-def test_plateau_of_a_metric_that_training_may_log_asks_for_the_step_form(project):
-    code = """
-def configure_optimizers(self):
-    optimizer = torch.optim.SGD(self.parameters())
-    plateau = torch.optim.lr_scheduler.ReduceLROnPlateau(optimizer)
-    return {"optimizer": optimizer, "lr_scheduler": plateau, "monitor": "loss"}
-Module.configure_optimizers = configure_optimizers"""
-    script = load(project, code, "loss")
-    with pytest.raises(ScriptError, match="follows a metric"):
-        script.functions["optimizer"](script.functions["model"](5), 15)
-
-
-def test_short_last_step_of_a_sampler_asks_for_the_step_form(project):
-    code = """
-sampler = torch.utils.data.WeightedRandomSampler([1.0] * 20, 18)
-Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, sampler=sampler)"""
+@pytest.mark.parametrize(("code", "draws"), FIXED_ORDERS)
+def test_order_that_the_trainer_keeps_is_kept(project, code, draws):
     project.set(python={"sampler": True})
-    with pytest.raises(ScriptError, match="the short last step"):
-        load(project, code, "loss").functions["dataset"]()
-
-
-@pytest.mark.parametrize(("code", "form", "draws"), FIXED_ORDERS)
-def test_order_that_the_trainer_keeps_is_kept(project, code, form, draws):
-    project.set(python={"sampler": True})
-    functions = load(project, code, form).functions
+    functions = load(project, code).functions
     assert list(functions["sampler"](functions["dataset"]())) == list(range(draws))
     assert needed()["sampler"]
 
 
 def test_spec_that_shuffles_an_ordered_loader_is_refused(project):
-    (change,) = load(project, "", "step").refusals.found["python.sampler"]
+    (change,) = load(project, "").refusals.found["python.sampler"]
     assert_contains(change, "implies python.sampler = true")
 
 
 @pytest.mark.parametrize("accept", [[], ["training.epochs"], ["training.steps"]])
 def test_spec_that_is_older_than_its_trainer_is_refused_unless_it_accepts_the_key(project, accept):
     project.set(python={"sampler": True, "accept": accept})
-    error = load(project, "OPTIONS['max_epochs'] = 7", "step").refusals.error()
+    error = load(project, "OPTIONS['max_epochs'] = 7").refusals.error()
     assert ("training.epochs = 7, but the spec has 3" in str(error)) == (not accept)
 
 
 def test_split_of_the_trainers_batch_is_refused(project):
-    (change,) = load(project, "", "step", shards=2).refusals.found["training.global_batch"]
+    (change,) = load(project, "", shards=2).refusals.found["training.global_batch"]
     assert_contains(change, "gets 2 samples at a time instead of the Trainer's 4")
-
-
-def test_trainer_that_is_not_run_is_refused(project):
-    project.write("lightning_trainer.py", "def unused(): pl.Trainer(max_epochs=9, logger=False)")
-    script = interface.import_script(json.dumps(project.spec), False, False, 2, 4).script
-    changes = " ".join(script.refusals.found["trainer"])
-    assert_contains(changes, "max_epochs=9")
-    assert "logger=False" not in changes
 
 
 @pytest.mark.parametrize("code", [SHUFFLED, "OPTIONS['devices'] = 2"])
 def test_loader_that_the_trainer_shuffles_needs_no_sampler(project, code):
-    load(project, code, "step")
+    load(project, code)
     assert "sampler" not in needed()
 
 
 def test_limited_epochs_on_several_devices_draw_from_all_samples(project):
     project.set(python={"sampler": True})
-    functions = load(project, "OPTIONS.update(devices=2, limit_train_batches=1)", "step").functions
+    functions = load(project, "OPTIONS.update(devices=2, limit_train_batches=1)").functions
     drawn = list(functions["sampler"](functions["dataset"]()))
     assert len(drawn) == 8 <= max(drawn)
 
@@ -296,7 +204,7 @@ def test_script_that_selects_by_rank_before_fit_keeps_all_samples(project):
     code = """
 own = range(torch.distributed.get_rank(), 20, torch.distributed.get_world_size())
 ARGUMENTS["train_dataloaders"] = DataLoader(torch.utils.data.Subset(samples(20, 0), own), 4)"""
-    script = load(project, code, "step", shards=4)
+    script = load(project, code, shards=4)
     assert len(script.functions["dataset"]()) == 20
     assert "get_rank" not in " ".join(script.warning_log.new_lines())
 
@@ -304,7 +212,7 @@ ARGUMENTS["train_dataloaders"] = DataLoader(torch.utils.data.Subset(samples(20, 
 def test_monitored_name_that_is_too_long_for_a_spec_gets_a_clear_error(project):
     code = "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(monitor='val_' + 'x' * 61)]"
     with pytest.raises(ScriptError, match="has 65 bytes, but at most 64"):
-        load(project, code, "step")
+        load(project, code)
     assert "best_by" not in needed()
 
 
@@ -312,41 +220,50 @@ def test_loader_that_selects_by_the_rank_of_torch_is_refused(project):
     code = """
 OPTIONS["devices"] = 2
 Module.train_dataloader = lambda self: DataLoader(samples(20, torch.distributed.get_rank()), 4)"""
-    assert refused_features(load(project, code, "step", shards=2)) == ["global_rank"]
+    assert refused_features(load(project, code, shards=2)) == ["global_rank"]
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_worker_init_that_sets_seeds_is_skipped_with_a_warning(project, form):
+def test_worker_init_that_sets_seeds_is_skipped_with_a_warning(project):
     code = """
 def start(index):
     torch.manual_seed(index)
     torch.set_num_threads(1)
 Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, worker_init_fn=start)"""
-    script = load(project, code, form)
+    script = load(project, code)
     script.functions["dataset"]()
     assert_contains("\n".join(map(str, script.warning_log.warnings.values())), "worker_init_fn")
 
 
-ACCUMULATES = """
-Module.has_batch_norm = False
-Module.train_dataloader = lambda self: DataLoader(samples({}, 0), 4, shuffle=True)
-Module.val_dataloader = lambda self: DataLoader(samples(8, 1), 4)
-OPTIONS["accumulate_grad_batches"] = 2"""
+COPIED_KEYS = f"OPTIONS.update(gradient_clip_val=1, precision='bf16-mixed', callbacks=[{STOPPER}])"
 
 
-@pytest.mark.parametrize(("samples", "is_refused"), [(22, True), (20, True), (24, False)])
-def test_short_step_of_accumulated_batches_asks_for_the_step_form(project, samples, is_refused):
-    script = load(project, ACCUMULATES.format(samples), "loss")
-    assert ("short_last_step" in script.refusals.found) == is_refused
-    assert ("form" in needed()) == is_refused
+def with_copied_keys(project, clip_norm):
+    project.set(python={"clip_norm": clip_norm, "sampler": True})
+    project.set(training={"precision": "bf16", "patience": 2, "best_by": "loss"})
+    return load(project, COPIED_KEYS)
 
 
-@pytest.mark.parametrize(("size", "is_refused"), [(3, True), (8, True), (4, False)])
-def test_validation_batch_of_another_size_asks_for_the_step_form(project, size, is_refused):
-    code = f"Module.val_dataloader = lambda self: DataLoader(samples(9, 1), {size})"
-    script = load(project, code, "loss")
-    assert ("validation_batch" in script.refusals.found) == is_refused
-    assert ("form" in needed()) == is_refused
+def test_keys_that_were_copied_from_the_trainer_apply_once(project):
+    script = with_copied_keys(project, clip_norm=1.0)
+    trainer = script.trainer_call.trainer
+    assert script.refusals.error() is None
+    assert trainer.gradient_clip_val == 1
+    # Convoy stops the job.
+    assert trainer.early_stopping_callback.patience > 1000
+
+
+def test_other_clip_norm_is_refused_and_would_replace_the_trainers(project):
+    script = with_copied_keys(project, clip_norm=0.25)
+    assert list(script.refusals.found) == ["python.clip_norm"]
+    assert script.trainer_call.trainer.gradient_clip_val == 0.25
+
+
+@pytest.mark.parametrize(("shuffles", "is_refused"), [(False, True), (True, False)])
+def test_spec_without_a_short_last_batch_must_keep_all_samples(project, shuffles, is_refused):
+    code = f"Module.train_dataloader = lambda self: DataLoader(samples(18, 0), 4, {shuffles})"
+    project.set(python={"sampler": not shuffles})
+    script = load(project, code, has_short_batch=False)
+    assert ("training.short_last_batch" in script.refusals.found) == is_refused
 
 
 UPLOADS = """
@@ -364,5 +281,5 @@ OPTIONS["callbacks"] += [Upload()]"""
 
 @pytest.mark.parametrize(("hook", "count"), [("on_train_epoch_end", 1), ("on_train_end", 0)])
 def test_upload_in_a_later_epoch_is_refused_before_the_first_step(project, hook, count):
-    script = load(project, UPLOADS.format(hook), "step")
+    script = load(project, UPLOADS.format(hook))
     assert len(script.refusals.found.get("tracker_uploads", [])) == count

@@ -6,9 +6,11 @@ import copy
 import itertools
 import multiprocessing
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NoReturn
 
 from torch.utils import data
+
+from convoy_worker.process.errors import Code, ScriptError
 
 
 class TrainingLoader:
@@ -55,6 +57,19 @@ class FirstDraws:
 
     def __iter__(self) -> Iterator[Any]:
         return itertools.islice(self.sampler, self.length)
+
+
+class LoopInLoader:
+    """Replaces the Trainer's loop in a loader process, where its counters would never advance."""
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        raise ScriptError(
+            "the Trainer's epoch or step is unknown while data is being loaded",
+            hint="to get the epoch, add a set_epoch(epoch) method to the dataset",
+            code=Code.UNSUPPORTED_FEATURE,
+        )
 
 
 def private_loader(loader: Any) -> Any:

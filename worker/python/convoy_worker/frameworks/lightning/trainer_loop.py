@@ -19,13 +19,13 @@ from torch import Tensor
 from convoy_worker.distributed.lockstep import Task
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning import callbacks, hooks
-from convoy_worker.frameworks.lightning.logs import logged_loss
-from convoy_worker.frameworks.lightning.loop.gradients import Gradients
-from convoy_worker.frameworks.lightning.loop.loaders import OneBatch
-from convoy_worker.frameworks.lightning.loop.schedule import Schedule
-from convoy_worker.frameworks.lightning.loop.state import LoopState
-from convoy_worker.frameworks.lightning.loop.strategy import mean_of_ranks, seeing_no_other_ranks
-from convoy_worker.frameworks.lightning.loop.validation import (
+from convoy_worker.frameworks.lightning.gradients import Gradients
+from convoy_worker.frameworks.lightning.names import logged_loss
+from convoy_worker.frameworks.lightning.rank_loaders import OneBatch
+from convoy_worker.frameworks.lightning.schedule import Schedule
+from convoy_worker.frameworks.lightning.state import LoopState
+from convoy_worker.frameworks.lightning.strategy import mean_of_ranks, seeing_no_other_ranks
+from convoy_worker.frameworks.lightning.validation import (
     Validation,
     averaging_final_results,
     merge_training_results,
@@ -81,6 +81,7 @@ class TrainerLoop:
         with seeing_no_other_ranks():
             self.fit_loop.on_run_start()
         self.finish_resuming()
+        self.divide_accumulation()
         self.strategy.gradients = Gradients(trainer)
         self.optimizers = list(trainer.optimizers)
         self.first_counts = [getattr(owner, name) for owner, name in self.step_counters()]
@@ -89,8 +90,17 @@ class TrainerLoop:
         if Rank.world.size > 1:
             self.epoch_loop._get_monitor_value = self.monitor_value
 
+    def divide_accumulation(self) -> None:
+        """For a spec whose data shards take the place of accumulated batches. The start hooks have
+        seen the script's own numbers, from which they may have derived a schedule.
+        """
+        if self.schedule.is_divided:
+            self.trainer.accumulate_grad_batches = self.schedule.accumulation
+            self.fit_loop.max_batches = self.batches_per_pass
+            self.fit_loop._data_source.instance.length = self.batches_per_pass
+
     def check_sanity(self) -> None:
-        with self.strategy.as_script_expects(), self.validation.without_processes():
+        with self.strategy.reading_data(), self.validation.without_processes():
             self.trainer._run_sanity_check()
 
     def finish_resuming(self) -> None:
@@ -166,8 +176,10 @@ class TrainerLoop:
         self.seeder.seed("before the batches", progress.step)
         self.enter_epoch(schedule.first_epoch + epochs, step)
         self.strategy.share_buffers()
-        end = min((step + 1) * schedule.batches_per_step, self.batches_per_pass)
+        end = min((step + 1) * schedule.batches_per_shard, self.batches_per_pass)
         set_count(self.epoch_loop.batch_progress, max(end - len(batches), 0))
+        is_last_step = end == self.batches_per_pass
+        self.strategy.loss_weight = schedule.last_step_weight() if is_last_step else 1.0
         for batch in batches:
             self.train_batch(batch)
         # The Trainer passes these to its logger only every few steps.
@@ -177,7 +189,7 @@ class TrainerLoop:
         if self.validation.names is not None:
             self.agree_on_stopping()
         is_last = progress.step + 1 == progress.steps
-        ends_epoch = end == self.batches_per_pass or is_last or self.epoch_loop.done
+        ends_epoch = is_last_step or is_last or self.epoch_loop.done
         if ends_epoch:
             self.end_epoch()
         self.wants_to_stop = ends_epoch and self.fit_loop.done and not is_last

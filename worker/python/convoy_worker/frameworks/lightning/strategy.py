@@ -20,9 +20,11 @@ from convoy_worker.data.pipelines.repeatable import with_fixed_order
 from convoy_worker.distributed.module_broadcasts import broadcast_buffers
 from convoy_worker.distributed.process_group import outside_graphs
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.frameworks.lightning.loop.gradients import Gradients
-from convoy_worker.frameworks.lightning.loop.loaders import private_loader
+from convoy_worker.frameworks.lightning.gradients import Gradients
+from convoy_worker.frameworks.lightning.rank_loaders import private_loader
+from convoy_worker.patches import replacing
 from convoy_worker.patches import takeover as patches
+from convoy_worker.process.needed_keys import need
 from convoy_worker.state.optimization import parameters_of
 
 # Lightning has two packages, so `strategy_type` adds the real base class.
@@ -34,6 +36,8 @@ class Hardware(NamedTuple):
 
     devices: int
     nodes: int
+    # Whether the script has only a module, and so no Trainer whose devices divide the data.
+    is_default: bool
 
     @property
     def is_distributed(self) -> bool:
@@ -49,6 +53,7 @@ class RankStrategy(ParallelStrategy):
     gradients: Gradients
     after_training_step: Callable[[Any], None]
     before_validation_step: Callable[[], None]
+    loss_weight = 1.0
 
     def attach(self, trainer: Any, hardware: Hardware, precision_plugin: Any) -> None:
         """Replaces the trainer's strategy."""
@@ -58,6 +63,9 @@ class RankStrategy(ParallelStrategy):
         self.parallel_devices = [self.root_device] * hardware.devices
         self.num_nodes = hardware.nodes
         self.is_distributed = hardware.is_distributed
+        self.is_default = hardware.is_default
+        # Whether a rank's loaders, and so its validation, have only a part of the samples.
+        self.divides_data = hardware.is_distributed and not hardware.is_default
         self.is_accumulating = False
         self.connect(trainer.lightning_module)
         trainer._accelerator_connector.strategy = self
@@ -131,6 +139,8 @@ class RankStrategy(ParallelStrategy):
 
     def backward(self, loss: Tensor, optimizer: Any, *arguments: Any, **options: Any) -> Any:
         plugin = self.precision_plugin
+        if self.loss_weight != 1:
+            loss = loss * self.loss_weight
         loss = plugin.pre_backward(loss, self.lightning_module)
         plugin.backward(loss, self.lightning_module, optimizer, *arguments, **options)
         self.gradients.is_averaged = False
@@ -165,9 +175,15 @@ class RankStrategy(ParallelStrategy):
             module = self.lightning_module
             broadcast_buffers(module, getattr(module, "_ddp_params_and_buffers_to_ignore", ()))
 
-    def as_script_expects(self) -> contextlib.AbstractContextManager[None]:
-        """For code that must see all data in a script for one device."""
-        return contextlib.nullcontext() if self.is_distributed else seeing_no_other_ranks()
+    @contextlib.contextmanager
+    def reading_data(self) -> Iterator[None]:
+        """For data hooks and validations. A rank with all samples acts as the only device."""
+        with replacing(self, is_distributed=self.divides_data):
+            if self.divides_data:
+                yield
+                return
+            with seeing_no_other_ranks():
+                yield
 
     def barrier(self, name: str | None = None) -> None:
         """Does nothing, since ranks can't observe each other between collectives anyway."""
@@ -189,7 +205,16 @@ class RankStrategy(ParallelStrategy):
     def all_gather(self, tensor: Tensor, group: Any = None, sync_grads: bool = False) -> Any:
         if self.communicates:
             return super().all_gather(tensor, group, sync_grads)
-        return torch.stack([tensor] * self.world_size) if self.is_distributed else tensor
+        if self.is_distributed:
+            return torch.stack([tensor] * self.world_size)
+        if self.is_default and Rank.world.size > 1 and self.lightning_module.trainer.training:
+            need("python.ranks", True)
+            Rank.world.refuse(
+                "collectives",
+                f"self.all_gather() sees only one of the {Rank.world.size} data shards",
+                "if the result needs the whole batch, set python.ranks = true",
+            )
+        return tensor
 
     def broadcast(self, obj: Any, src: int = 0) -> Any:
         values = [obj]

@@ -16,10 +16,10 @@ import torch
 from convoy_worker.data.pipelines.stream import Stream
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning import callbacks, hooks, loaders
-from convoy_worker.frameworks.lightning.loop.logger import JobLogger
-from convoy_worker.frameworks.lightning.loop.strategy import Hardware, SetupFinished, strategy_type
-from convoy_worker.frameworks.lightning.recipe import devices_per_node, node_count
+from convoy_worker.frameworks.lightning.logger import JobLogger
+from convoy_worker.frameworks.lightning.options import devices_per_node, node_count
 from convoy_worker.frameworks.lightning.refusals import refuse_undivided_loader
+from convoy_worker.frameworks.lightning.strategy import Hardware, SetupFinished, strategy_type
 from convoy_worker.patches import replacing
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.script.script import Script
@@ -33,7 +33,7 @@ class Template:
         self.trainer = trainer = call.trainer
         self.module = hooks.uncompiled_module(script, call.arguments["model"])
         self.package = hooks.lightning_package(self.module)
-        self.hardware = Hardware(devices_per_node(call), node_count(call))
+        self.hardware = Hardware(devices_per_node(call), node_count(call), not script.is_main)
         hooks.check_training_step(self.module)
         trainer.loggers = [JobLogger(logger) for logger in trainer.loggers]
         trainer.profiler = self.package.profilers.PassThroughProfiler()
@@ -42,7 +42,7 @@ class Template:
         self.attach_strategy(trainer, trainer.precision_plugin)
         # Whether a hook that may have selected the training samples has read the rank.
         self.depends_on_rank = False
-        with trainer.strategy.as_script_expects():
+        with trainer.strategy.reading_data():
             self.run_setup_hooks()
             self.training_loader = self.read_training_loader()
             self.check_use_of_rank()
@@ -111,8 +111,8 @@ class Template:
             )
         # The copier then finds the dataset, shares it, and notices hooks that change it.
         self.trainer.fit_loop._data_source.instance = self.own_training_loader = found
-        loader = loaders.replace_stream(self.script, found, loaders.TRAINING_HOOK)
-        loaders.require_batches(loader, loaders.TRAINING_HOOK)
+        loader = loaders.replace_stream(self.script, self.call, found)
+        loaders.require_batches(loader)
         return loader
 
     def check_use_of_rank(self) -> None:
@@ -120,7 +120,7 @@ class Template:
         is_divided = hasattr(self.training_loader.sampler, "num_replicas")
         if isinstance(self.training_loader.dataset, Stream):
             is_divided = self.training_loader.dataset.findings.divides_by_rank
-        if self.hardware.is_distributed and self.depends_on_rank and not is_divided:
+        if self.trainer.strategy.divides_data and self.depends_on_rank and not is_divided:
             self.script.refuse_unless_accepted(
                 "global_rank",
                 "setup() or train_dataloader() reads the rank, but runs only once, as rank 0. If "
@@ -129,17 +129,31 @@ class Template:
             )
 
     def read_validation_loaders(self) -> list[Any]:
-        """The copies share these, except in a distributed script, whose hook may select by rank."""
+        """The copies share these, unless each validates a part, which its hook may select."""
         loop = self.trainer.fit_loop.epoch_loop.val_loop
         found = self.request_loaders(loop) if self.trainer.enable_validation else None
         if found is None:
             self.trainer.limit_val_batches = 0
             return []
-        if not self.hardware.is_distributed:
+        if not self.trainer.strategy.divides_data:
             loop._data_source.instance = found
         combined_type = self.package.utilities.CombinedLoader
         combined = found if isinstance(found, combined_type) else combined_type(found)
         return list(combined.flattened)
+
+    def only_validation_loader(self) -> Any:
+        """For a script whose `evaluate` replaces the Trainer's validation. None if it has none."""
+        loop = self.trainer.fit_loop.epoch_loop.val_loop
+        if not loop._data_source.is_defined():
+            return None
+        found = self.request_loaders(loop)
+        if found is not None and not isinstance(found, torch.utils.data.DataLoader):
+            raise ScriptError(
+                f"evaluate() needs one validation DataLoader, not a {type(found).__name__}",
+                hint="join several datasets with ConcatDataset or StackDataset",
+                code=Code.UNSUPPORTED_FEATURE,
+            )
+        return found
 
     def disable_checkpoint_callbacks(self) -> None:
         """They stay in the list, since hooks read `trainer.checkpoint_callback`."""

@@ -1,1 +1,0 @@
-"""Runs a script's real Trainer, for the "step" form. Start reading at `adapter`."""
