@@ -81,12 +81,11 @@ def write_event(event):
         if not state.is_world_process_zero or "total_flos" in (logs or {}):
             return
         values = {
-            name: value
+            name: 0 if name.endswith(("runtime", "second")) else value
             for name, value in (logs or metrics or {}).items()
-            if not name.endswith(("runtime", "second"))
         }
         values |= {"epoch": state.epoch, "step": state.global_step, "steps": state.max_steps}
-        values["processes"] = args.world_size
+        values |= {"processes": args.world_size, "operations": state.total_flos}
         # Older versions have already counted a step's first batch when it begins.
         if event != "on_step_begin":
             values["tokens"] = state.num_input_tokens_seen

@@ -39,11 +39,10 @@ fn long_callbacks_give_one_hash_on_one_worker_and_on_three_with_kills_and_a_paus
         return;
     };
     fs::remove_file(job.path("train.toml")).unwrap();
-    let arguments = r#"{"per_device_train_batch_size":6,"num_train_epochs":4}"#;
+    let arguments =
+        r#"{"per_device_train_batch_size":3,"gradient_accumulation_steps":4,"num_train_epochs":4}"#;
     let new = format!("new train.py --workers 3 --set training.global_batch=12 -- {arguments}");
     job.expect(&new, 0, &[]);
-    let spec = fs::read_to_string(job.path("train.toml")).unwrap();
-    assert!(spec.contains("\nform = \"step\""), "{spec}");
     let reference = job.train("--workers 1");
 
     let kills = ["step-3.kill", "evaluation-10.kill"];

@@ -49,13 +49,16 @@ def script(before_trainer="", before_train="", after_train=""):
     return source.replace("# before train", before_train).replace("# after train", after_train)
 
 
-def job_of(project, source, form="loss", load_best=True):
-    return Job(project, source, form, clip_norm=1.0, load_best=load_best)
+def job_of(project, source, load_best=True):
+    return Job(project, source, load_best=load_best)
+
+
+def history_in(folder):
+    return json.loads(Path(folder, "out/trainer_state.json").read_text())["log_history"]
 
 
 def logged(folder, name):
-    history = json.loads(Path(folder, "out/trainer_state.json").read_text())["log_history"]
-    return [entry[name] for entry in history if name in entry]
+    return [entry[name] for entry in history_in(folder) if name in entry]
 
 
 def assert_like_plain_script(job, keep_last=1):
@@ -70,24 +73,24 @@ def assert_like_plain_script(job, keep_last=1):
     assert files_in("worker") == []
     assert files_in("rest") == files_in("plain")
     assert not RETURNED_WEIGHTS.exists()
+    assert list(map(set, history_in("rest"))) == list(map(set, history_in("plain")))
+    assert logged("rest", "total_flos")[0] > 0
     # Older versions round the losses that they log.
-    for name in ("step", "epoch", "loss", "eval_loss"):
+    for name in ("step", "epoch", "loss", "eval_loss", "grad_norm", "learning_rate", "total_flos"):
         assert logged("rest", name) == pytest.approx(logged("plain", name), abs=1e-4)
     return assert_same_results()
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_rest_leaves_the_files_and_results_of_the_plain_script(project, form):
-    results = assert_like_plain_script(job_of(project, script(), form))
+def test_rest_leaves_the_files_and_results_of_the_plain_script(project):
+    results = assert_like_plain_script(job_of(project, script()))
     assert results["returned"] == pytest.approx(min(logged("rest", "eval_loss")))
     assert results["returned"] < logged("rest", "eval_loss")[-1]
     assert json.loads(Path("rest/out/train_results.json").read_text())["train_runtime"] == 100
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_long_final_weights_are_returned_unless_the_script_asks_for_the_best(project, form):
+def test_long_final_weights_are_returned_unless_the_script_asks_for_the_best(project):
     code = "options |= dict(load_best_model_at_end=False, save_strategy='steps')"
-    results = assert_like_plain_script(job_of(project, script(code), form, load_best=False))
+    results = assert_like_plain_script(job_of(project, script(code), load_best=False))
     assert results["returned"] == pytest.approx(logged("rest", "eval_loss")[-1])
 
 
@@ -97,13 +100,12 @@ def test_long_stopped_job_ends_as_the_plain_script(project):
         "options |= dict(eval_strategy='steps', save_strategy='steps', eval_steps=3, save_steps=3)"
     )
     project.set(training={"steps": 16, "evaluate_every_steps": 3, "epochs": 6})
-    results = assert_like_plain_script(job_of(project, script(code), "step"))
+    results = assert_like_plain_script(job_of(project, script(code)))
     assert results["position"][0] < 16
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_long_older_checkpoints_get_their_folders(project, form):
-    job = job_of(project, script("options['save_total_limit'] = None"), form)
+def test_long_older_checkpoints_get_their_folders(project):
+    job = job_of(project, script("options['save_total_limit'] = None"))
     assert_like_plain_script(job, keep_last=4)
     for step in (4, 12):
         name = f"out/checkpoint-{step}/model.safetensors"
@@ -120,19 +122,17 @@ def test_long_plateau_scheduler_has_seen_the_last_evaluation(project):
 
 
 def test_long_callback_ends_training_with_its_state(project):
-    assert_like_plain_script(job_of(project, script(COUNTER), "step"))
+    assert_like_plain_script(job_of(project, script(COUNTER)))
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_long_tracker_gets_everything_once_including_an_evaluation_before_training(project, form):
-    assert_like_plain_script(job_of(project, script(TRACKER, "trainer.evaluate()"), form))
+def test_long_tracker_gets_everything_once_including_an_evaluation_before_training(project):
+    assert_like_plain_script(job_of(project, script(TRACKER, "trainer.evaluate()")))
     assert Path("rest/tracked").read_text() == Path("plain/tracked").read_text()
 
 
 @pytest.mark.skipif(not importlib.util.find_spec("peft"), reason="PEFT is not installed")
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_long_adapter_is_saved(project, form):
-    assert_like_plain_script(job_of(project, script(ADAPTER), form))
+def test_long_adapter_is_saved(project):
+    assert_like_plain_script(job_of(project, script(ADAPTER)))
     assert "adapter_model.safetensors" in files_in("rest/out")
 
 
@@ -145,10 +145,9 @@ def test_long_best_step_that_the_job_has_not_kept_is_not_taken_from_an_earlier_r
     assert results["best_metric"] == logged("rest", "eval_loss")[-1]
 
 
-@pytest.mark.parametrize("form", ["loss", "step"])
-def test_long_second_run_of_the_rest_gives_the_same_although_it_finds_checkpoints(project, form):
+def test_long_second_run_of_the_rest_gives_the_same_although_it_finds_checkpoints(project):
     resuming = "trainer.train(resume_from_checkpoint=Path('out/checkpoint-16').exists())"
-    job = job_of(project, script().replace("trainer.train()", resuming), form)
+    job = job_of(project, script().replace("trainer.train()", resuming))
     job.train().finish()
     first = Path("rest/results.json").read_text()
     job.finish()
@@ -174,6 +173,6 @@ class Note(transformers.TrainerCallback):
         Path(f"ended-{state.global_step}").touch(exist_ok=False)
 
 callbacks.append(Note())"""
-    job_of(project, script(code), "step").train(skipped=[16]).finish()
+    job_of(project, script(code)).train(skipped=[16]).finish()
     assert [name for name in files_in("rest") if name.startswith("ended")] == ["ended-16"]
     assert len(logged("rest", "eval_loss")) == 4

@@ -1,4 +1,4 @@
-"""The "step" form of a script with the Trainer of transformers, compared with that Trainer."""
+"""The steps of a script with the Trainer of transformers, compared with that Trainer's loop."""
 
 import importlib.util
 import json
@@ -31,8 +31,13 @@ def write(project, code="", shards=2, epochs=3, **arguments):
     body = "".join(f"    {line}\n" for line in [*code.splitlines(), "return"])
     project.write("hugging_face_callbacks.py")
     project.insert_before("def main():", f"def customize(options):\n{body}")
-    python = {"main": True, "form": "step", "arguments": [json.dumps(arguments)]}
-    training = {"epochs": epochs, "global_batch": 8, "data_shards": shards}
+    python = {"main": True, "arguments": [json.dumps(arguments)]}
+    training = {
+        "epochs": epochs,
+        "global_batch": 8,
+        "data_shards": shards,
+        "short_last_batch": True,
+    }
     return project.set(python=python, training=training)
 
 
@@ -66,6 +71,9 @@ def assert_trains_as_its_trainer(project, steps=9):
         assert not group.steps or not group.wants_to_stop()
         group.step()
     events = take_events()
+    if project.spec["training"]["data_shards"] > 1 and "form" not in project.spec["python"]:
+        # Each rank has one of the two accumulated batches.
+        expected_events = [event for event in expected_events if event[0] != "on_substep_end"]
     assert [event[:2] for event in events] == [event[:2] for event in expected_events]
     for (name, _, values), (_, _, expected) in zip(events, expected_events, strict=True):
         # Older versions round the logged loss.
@@ -74,10 +82,29 @@ def assert_trains_as_its_trainer(project, steps=9):
     return group
 
 
-def test_split_batches_give_the_weights_events_and_metrics_of_the_trainer(project):
-    group = assert_trains_as_its_trainer(write(project, include_num_input_tokens_seen=True))
+@pytest.mark.parametrize("python", [{}, {"form": "step"}], ids=["whole", "halved"])
+def test_split_batches_give_the_weights_events_and_metrics_of_the_trainer(project, python):
+    write(project, include_num_input_tokens_seen=True).set(python=python)
+    group = assert_trains_as_its_trainer(project)
     assert set(group.step_metrics()) == {"loss", "accuracy", "by_position"}
     assert not group.wants_to_stop()
+
+
+SUMMED_TERM = """
+class Penalizing(OrderedTrainer):
+    def compute_loss(self, model, *arguments, **options):
+        loss = super().compute_loss(model, *arguments, **options)
+        return loss + model.head.bias.square().sum() if model.training else loss
+    def floating_point_ops(self, inputs):
+        return inputs["input_ids"].numel()
+options["kind"] = Penalizing
+"""
+
+
+@pytest.mark.parametrize("counts_items", [True, False])
+def test_accumulated_batches_on_several_ranks_keep_their_weights(project, counts_items):
+    code = f"{SUMMED_TERM}Tagger.accepts_loss_kwargs = {counts_items}"
+    assert_trains_as_its_trainer(write(project, code, optim="sgd", max_grad_norm=0))
 
 
 def test_batch_norm_moves_with_each_accumulated_batch_and_the_short_last_one(project):
@@ -91,7 +118,7 @@ def test_overrides_and_evaluations_that_callbacks_start_run_as_in_the_trainer(pr
 class Twice(OrderedTrainer):
     calls = 0
     def training_step(self, model, inputs, *rest):
-        self.calls += 1
+        self.calls += self.accelerator.sync_gradients
         return sum(super(Twice, self).training_step(model, inputs, *rest) for _ in range(2))
     def evaluate(self, *arguments, **options):
         self.log({"calls": self.calls})
@@ -161,6 +188,36 @@ options["preprocess_logits_for_metrics"] = note
 """
     Group(write(project, code)).train(3)
     assert sum(map(int, Path("data/predicted").read_text().split())) == 7
+
+
+STREAMED_VALIDATION = """
+class Stream(torch.utils.data.IterableDataset):
+    def __iter__(self):
+        return iter(texts(7))
+def note(logits, labels):
+    import os
+    if "RANK" in os.environ:
+        with open(f"data/predicted-{os.environ['RANK']}", "a") as file:
+            print(len(labels), file=file)
+    return logits
+options.update(eval_dataset=Stream(), preprocess_logits_for_metrics=note)
+"""
+OWN_PREDICTION = """
+class Predicting(OrderedTrainer):
+    def prediction_step(self, *arguments, **options):
+        return super().prediction_step(*arguments, **options)
+options["kind"] = Predicting
+"""
+
+
+def test_ranks_divide_a_streamed_validation_and_get_the_metrics_of_the_trainer(project):
+    assert_trains_as_its_trainer(write(project, STREAMED_VALIDATION))
+    sizes = [Path(f"data/predicted-{rank}").read_text().split() for rank in range(2)]
+    assert sizes == [["2", "2"] * 3, ["2", "1"] * 3]
+
+
+def test_each_rank_reads_a_streamed_validation_that_it_cannot_divide(project):
+    assert_trains_as_its_trainer(write(project, STREAMED_VALIDATION + OWN_PREDICTION))
 
 
 def test_callback_may_predict_on_the_first_rank_alone(project):
@@ -266,7 +323,7 @@ options.update(kind=Scaling, callbacks=[Events()])
     assert group.train(6).digest() == Group(project).train(9).digest()
 
 
-def test_spec_for_fp16_has_no_precision_that_the_step_form_rejects(project):
+def test_spec_for_fp16_needs_no_precision(project):
     write(project, fp16=True).set(python={"sampler": True})
     assert not project.validate(["training.precision"])["needed_keys"]
 
@@ -374,56 +431,34 @@ def test_start_of_a_worker_sends_no_evaluation_to_the_callbacks(project):
     assert {event[0] for event in take_events()} == {"on_train_begin"}
 
 
-PLAIN = 'options["callbacks"] = [transformers.EarlyStoppingCallback(2)]\n'
-UNACCUMULATED = {"gradient_accumulation_steps": 1, "per_device_train_batch_size": 8}
+STOPPER = 'options["callbacks"].insert(0, transformers.EarlyStoppingCallback(1))\n'
+COPIED_KEYS = {
+    "python": {"form": "loss", "clip_norm": 0.3, "sampler": True},
+    "training": {"precision": "f16", "patience": 1, "best_by": "loss", "short_last_batch": False},
+}
 
 
-def in_loss_form(project):
-    """Also removes the script's use of the history, which alone would need the other form."""
-    Path("train.py").write_text(Path("train.py").read_text().replace("log_history", "unused"))
-    return project.set(python={"form": "loss"})
+def test_keys_that_were_copied_from_the_trainer_are_not_refused(project):
+    write(project, STOPPER, fp16=True, metric_for_best_model="loss")
+    assert not Worker(project.set(**COPIED_KEYS).spec, None).replica.refusal()
 
 
-@pytest.mark.parametrize(
-    ("code", "arguments", "feature"),
-    [
-        ("", UNACCUMULATED, "Averaging, Events"),
-        (PLAIN, {}, "a per-token loss with gradient accumulation"),
-        (PLAIN, UNACCUMULATED, "a per-token loss on several data shards"),
-        (PLAIN + 'options["model"].norm = nn.BatchNorm1d(4)', {}, "BatchNorm with"),
-        (PLAIN, UNACCUMULATED | {"eval_on_start": True}, "eval_on_start"),
-        (PLAIN.replace("2", "2, 0.1"), UNACCUMULATED, "EarlyStoppingCallback"),
-        (PLAIN + "OrderedTrainer.training_step = print", UNACCUMULATED, "training_step()"),
-    ],
-)
-def test_loss_form_is_refused_where_it_would_lose_something(project, code, arguments, feature):
-    in_loss_form(write(project, code, **arguments))
-    assert_contains(project.error(), feature, 'python.form = "step"')
+def test_clipping_that_the_spec_repeats_is_applied_once(project):
+    assert_trains_as_its_trainer(write(project, optim="sgd").set(python={"clip_norm": 0.3}))
 
 
-def test_loss_form_is_refused_if_its_epochs_would_be_shorter(project):
-    write(project, PLAIN + 'options["train_dataset"] = texts(27)', shards=4, **UNACCUMULATED)
-    project.set(python={"accept": ["token_weights"]})
-    assert_contains(in_loss_form(project).error(), "the short last step")
+def test_clipping_and_patience_of_the_spec_replace_those_of_the_trainer(project):
+    arguments = {"optim": "sgd", "metric_for_best_model": "loss", "greater_is_better": True}
+    expected = run_trainer(write(project, max_grad_norm=0.1, **arguments))[1]
+    write(project, STOPPER, **arguments).set(python={"clip_norm": 0.1}, training={"patience": 5})
+    group = Group(project).train(6)
+    assert not group.wants_to_stop()
+    torch.testing.assert_close(weights_of(group.train(3)), expected, atol=1e-5, rtol=0)
+    assert_contains(group.refusal(), "python.clip_norm = 0.1", "training.patience = 5")
 
 
-def test_loss_form_is_refused_for_a_short_step_of_accumulated_batches(project):
-    code = (
-        PLAIN
-        + """options["train_dataset"] = texts(30)
-transformers.Trainer.model_accepts_loss_kwargs = property(lambda _: False, lambda *_: None)"""
-    )
-    in_loss_form(write(project, code, shards=2)).set(python={"accept": ["validation_batch"]})
-    assert_contains(project.refusal(), "the last 6 samples", 'python.form = "step"')
-
-
-@pytest.mark.parametrize(("strategy", "samples"), [("epoch", 7), ("no", 0)])
-def test_plain_script_keeps_the_loss_form_and_its_evaluations(project, strategy, samples):
-    arguments = UNACCUMULATED | {"eval_strategy": strategy, "per_device_eval_batch_size": 8}
-    write(project, PLAIN, shards=1, **arguments)
-    report = in_loss_form(project).validate(["python.form"])
-    assert not report["needed_keys"]
-    assert report["validation_samples"] == samples
+def test_trainer_that_never_evaluates_has_no_validation(project):
+    assert Worker(write(project, eval_strategy="no").spec, None).replica.script.step_metrics is None
 
 
 def test_features_that_cannot_run_are_refused_by_name(project):

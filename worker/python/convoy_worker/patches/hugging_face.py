@@ -1,5 +1,16 @@
-"""The patches of the "step" form of a Hugging Face script. They apply only to a rank's own copy of
-the Trainer, and not to its class, so that a subclass can't bypass them.
+"""The patches of a Hugging Face `Trainer` in a worker. They apply only to a rank's own copy of the
+Trainer, and not to its class, so that a subclass can't bypass them.
+
+The adapter also uses these private names, for which the library has no public ones:
+
+- `_inner_training_loop`: `train()` up to its first step creates the optimizer and the state.
+- `_maybe_log_save_evaluate`, `_evaluate`, `_clip_grad_norm`, `_get_grad_norm`, `_get_learning_rate`
+  and `_track_num_input_tokens` are the parts of the Trainer's step, which a script may override.
+- `_tr_loss`, `_total_loss_scalar`, `_globalstep_last_logged` and `_initial_global_step` are the
+  sums and the counts from which the Trainer computes the losses that it logs.
+- `_n_gpu`, `_train_batch_size` and Accelerate's `_mixed_precision` are fixed when the script
+  creates its Trainer, before Convoy can choose the device and the precision.
+- `_memory_tracker` and `_eval_dataloaders` hold what differs between processes.
 """
 
 from typing import Any

@@ -2,10 +2,9 @@
 of the data), and merges the results in shard order. The final metrics therefore do not depend on
 which worker evaluated which shard.
 
-A shard's results are of three kinds:
+A shard's results are of two kinds:
 - *sums*: the numbers that the script's `evaluate` returns, weighted by their sample counts;
-- *metric states*: the state of the torchmetrics objects from `metrics()`, which `evaluate` updates;
-- *outputs*: raw predictions, for Hugging Face's `compute_metrics`; see `BatchOutputs`.
+- *metric states*: the state of the torchmetrics objects from `metrics()`, which `evaluate` updates.
 """
 
 import numbers
@@ -26,21 +25,13 @@ from convoy_worker.tensors.packing import digest, pack, unpack
 PER_CLASS_RESULT = re.compile(r"(classes|map_per_class|mar_\d+_per_class)$")
 
 
-class BatchOutputs(dict[str, Any]):
-    """A batch's mean metrics by name, plus raw `outputs` for the script's `summarize_outputs`."""
-
-    def __init__(self, means: Mapping[str, Any], outputs: Any) -> None:
-        super().__init__(means)
-        self.outputs = outputs
-
-
 class Evaluation:
     """Call `begin`, then `enter_shard` and `add` for each batch, then `export`. Every worker then
     passes the exports of all workers to `merge`.
 
-    **Invariant:** until `merge`, `sums`, `outputs` and the metric objects hold the results of the
-    current `shard` only, and `shards` those of the finished ones. A shard's batches must therefore
-    be consecutive.
+    **Invariant:** until `merge`, `sums` and the metric objects hold the results of the current
+    `shard` only, and `shards` those of the finished ones. A shard's batches must therefore be
+    consecutive.
     """
 
     def __init__(self, script: Script, device: torch.device) -> None:
@@ -71,7 +62,7 @@ class Evaluation:
 
     def begin(self) -> None:
         """Starts a new evaluation, discarding the results of all shards."""
-        # Maps each finished shard to (sums, metric states, *outputs); see `enter_shard`.
+        # Maps each finished shard to (sums, metric states); see `enter_shard`.
         self.shards: dict[int, Any] = {}
         self.shard: int | None = None
         self.reset()
@@ -93,8 +84,6 @@ class Evaluation:
         """Clears the results of the current shard."""
         # Rows of (metric name, sum, count).
         self.sums: list[tuple[str, Any, Any]] = []
-        # For each batch, the index of its first sample (for sorting) and `BatchOutputs.outputs`.
-        self.outputs: list[tuple[int, Any]] = []
         for metric in self.named.values():
             metric.reset()
 
@@ -115,14 +104,12 @@ class Evaluation:
             if isinstance(module, getattr(sys.modules["torchmetrics"], name))
         ]
 
-    def add(self, results: Any, first_sample: int, samples: int) -> None:
+    def add(self, results: Any, samples: int) -> None:
         """Adds what `evaluate` returned for a batch. It has updated the metric objects itself."""
         if not isinstance(results, Mapping | None):
             raise ScriptError(
                 f"evaluate() must return a dict of metrics or None, not {type(results).__name__}"
             )
-        if isinstance(results, BatchOutputs):
-            self.outputs.append((first_sample, results.outputs))
         for name, value in (results or {}).items():
             # A value is either a (sum, count) pair or a mean over the batch's samples.
             is_pair = isinstance(value, tuple | list) and len(value) == 2
@@ -138,7 +125,7 @@ class Evaluation:
         """
         if self.shard is not None and self.shard != shard:
             states = [copy_states(metric) for metric in self.all_metrics()]
-            self.shards[self.shard] = (add_up(self.sums), states, *self.outputs)
+            self.shards[self.shard] = (add_up(self.sums), states)
             self.reset()
         self.shard = shard
 
@@ -161,9 +148,7 @@ class Evaluation:
         for packed in exports:
             shards.update(Decoder(unpack(packed), self.device, {}).value)
         # Per shard, in shard order: its rows of sums, and its list with a state per metric.
-        sums, states = zip(*(shards[shard][:2] for shard in sorted(shards)), strict=True)
-        # The outputs of all batches, keyed by each batch's first sample.
-        outputs = dict(batch for parts in shards.values() for batch in parts[2:])
+        sums, states = zip(*(shards[shard] for shard in sorted(shards)), strict=True)
         all_rows = [row for rows in sums for row in rows]
         results = {}
         for name, total, count in add_up(all_rows):
@@ -179,11 +164,6 @@ class Evaluation:
                 )
         else:
             summary = self.scalars()
-        # Only the Hugging Face adapter has outputs, and it has no metric objects, so replacing the
-        # summary loses nothing.
-        if outputs and self.script.summarize_outputs:
-            ordered_outputs = [outputs[first_sample] for first_sample in sorted(outputs)]
-            summary = self.script.summarize_outputs(ordered_outputs)
         results.update((name, as_number(name, value)) for name, value in summary.items())
         self.begin()
         return {standard_name(str(name)): value for name, value in results.items()}

@@ -79,8 +79,7 @@ class Job:
         return run_in("worker", lambda: self.import_script() and 0)
 
     def import_script(self):
-        has_ranks = self.spec["python"]["form"] == "step"
-        return interface.import_script(json.dumps(self.spec), has_ranks, False, None, 1)
+        return interface.import_script(json.dumps(self.spec), True, False, None, 1)
 
     def train(self, keep_best=1, keep_last=1, skipped=()):
         """Keeps the latest checkpoints, and those with the lowest validation loss. The "step" form

@@ -1,7 +1,7 @@
 """Runs a script with a Hugging Face `Trainer`, which `script.takeover` has stopped at `train()`.
 
-This module supplies what both forms share: the data, the spec's settings and the model's files.
-`loss_form` and `step_form` add the functions that train, and `forms` says which a script needs.
+Each rank gets a copy of the Trainer (`rank_setup`), which `loop` advances by one step at a time.
+This module connects these to the script, and supplies the data and the model's files.
 
 Convoy forms the batches, so the Trainer's training loader is never iterated: it supplies only its
 dataset, its collate function and its settings, and optionally the sampler.
@@ -9,6 +9,9 @@ dataset, its collate function and its settings, and optionally the sampler.
 
 import copy
 import functools
+import itertools
+import math
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,14 +20,17 @@ from torch.utils import data
 
 from convoy_worker.data.pipelines.reading import is_streamed
 from convoy_worker.frameworks import streams
-from convoy_worker.frameworks.hugging_face import loss_form, step_form
-from convoy_worker.frameworks.hugging_face.forms import (
-    check_form,
-    check_last_step,
-    report_unsupported,
+from convoy_worker.frameworks.batches import collate_in_batches
+from convoy_worker.frameworks.hugging_face.migrations import continue_job
+from convoy_worker.frameworks.hugging_face.rank_setup import RankSetup
+from convoy_worker.frameworks.hugging_face.recipe import (
+    apply_spec,
+    declare_recipe,
+    evaluates,
+    read_schedule,
 )
-from convoy_worker.frameworks.hugging_face.recipe import declare_recipe, read_schedule
-from convoy_worker.frameworks.recipe import Recipe, sampler_of
+from convoy_worker.frameworks.hugging_face.unsupported import report_unsupported
+from convoy_worker.frameworks.recipe import Recipe, batch_count, sampler_of
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
@@ -32,7 +38,6 @@ from convoy_worker.script.takeover import TrainerCall
 
 def adapt(script: Script, call: TrainerCall) -> None:
     """Adds the functions to `script`. `call` is its intercepted call of `Trainer.train()`."""
-    check_form(script, call)
     trainer = call.trainer
     # A worker has one GPU, however many the machine has. The Trainer has multiplied its batch size
     # by the number of GPUs, so undo that too.
@@ -43,31 +48,37 @@ def adapt(script: Script, call: TrainerCall) -> None:
     if is_streamed(loader):
         arguments = trainer.args
         limits = streams.Limits(1, arguments.gradient_accumulation_steps, arguments.max_steps)
-        loader = streams.training_loader(script, loss_form.unwrapped(loader), limits)
-    adapt_data(script, loader)
-    schedule = read_schedule(call, loader)
+        # Accelerate has wrapped the script's loader.
+        loader = streams.training_loader(script, getattr(loader, "base_dataloader", loader), limits)
     recipe = Recipe(script)
+    schedule = read_schedule(recipe, call, loader)
+    adapt_data(script, loader, schedule.batches_per_shard)
     devices = recipe.job_devices(schedule.batch_size, trainer.args.gradient_accumulation_steps, 1)
-    job_schedule = read_schedule(call, loader, devices)
-    check_last_step(script, loader, job_schedule)
-    if script.form == "loss":
-        recipe.check_accumulation(loader, trainer.args.gradient_accumulation_steps, devices)
-    declare_recipe(recipe, trainer, loader, job_schedule)
+    declare_recipe(recipe, trainer, loader, read_schedule(recipe, call, loader, devices))
+    apply_spec(recipe, trainer)
     report_unsupported(script, call)
-    if script.form == "step":
-        step_form.adapt(script, call, loader, schedule)
-    else:
-        loss_form.adapt(script, call, loader)
+    script.functions["setup"] = RankSetup(script, call, schedule).setup
+    script.functions["step"] = lambda state, batches, progress: state["loop"].step(
+        batches, progress
+    )
+    script.wants_to_stop = lambda state: state["loop"].stops_early()
+    script.load_loss_form = lambda state, stored: continue_job(state["loop"], stored)
+    if evaluates(trainer):
+        adapt_validation(script, trainer.eval_dataset)
     script.save_model_files = functools.partial(save_model_files, trainer)
 
 
-def adapt_data(script: Script, loader: Any) -> None:
+def adapt_data(script: Script, loader: Any, accumulation: int) -> None:
+    """`accumulation` is the number of batches that a rank gets in a step."""
     # Expose the collator as a global of the script, because Convoy searches the globals for random
     # generators to seed.
     vars(script.module)["data_collator()"] = loader.collate_fn
     script.functions["dataset"] = lambda: loader.dataset
+    script.functions["collate"] = collate_in_batches(script, loader.collate_fn, accumulation)
     sampler = sampler_of(loader)
-    if script.has_sampler:
+    if script.has_sampler and sampler is loader.batch_sampler and accumulation > 1:
+        script.functions["sampler"] = lambda _dataset: StepSampler(sampler, accumulation)
+    elif script.has_sampler:
         script.functions["sampler"] = lambda _dataset: sampler
     # Convoy's own shuffling replaces a plain shuffle. Any other order needs `python.sampler`.
     is_plain_shuffle = (
@@ -83,6 +94,33 @@ def adapt_data(script: Script, loader: Any) -> None:
                 f"the Trainer's {type(sampler).__name__} is not used",
                 "to use it, set python.sampler = true",
             )
+
+
+class StepSampler:
+    """Joins the batches of a batch sampler that one step accumulates."""
+
+    def __init__(self, sampler: Any, accumulation: int) -> None:
+        # Convoy calls `set_epoch` of an attribute with this name.
+        self.sampler = sampler
+        self.accumulation = accumulation
+
+    def __len__(self) -> int:
+        return math.ceil(len(self.sampler) / self.accumulation)
+
+    def __iter__(self) -> Iterator[list[Any]]:
+        batches = iter(self.sampler)
+        while accumulated := list(itertools.islice(batches, self.accumulation)):
+            yield list(itertools.chain.from_iterable(accumulated))
+
+
+def adapt_validation(script: Script, dataset: Any) -> None:
+    script.step_metrics = lambda state: state["record"].metrics
+    script.sample_metrics = lambda state: state["loop"].sample_metrics()
+    datasets = dataset.values() if isinstance(dataset, dict) else [dataset]
+    # A streamed dataset has no length.
+    lengths = list(map(batch_count, datasets))
+    script.step_validation_samples = sum(length or 1 for length in lengths)
+    script.has_uncounted_validation = None in lengths
 
 
 def remove_collator_seed(collator: Any) -> None:

@@ -11,14 +11,13 @@ from typing import Any
 import torch
 import transformers
 
-from convoy_worker.frameworks.hugging_face.customization import running_callbacks
-from convoy_worker.frameworks.hugging_face.loss_form import schedule_options
+from convoy_worker.frameworks.hugging_face import migrations
+from convoy_worker.frameworks.hugging_face.hooks import running_callbacks
 from convoy_worker.frameworks.hugging_face.trainer_state import copier_for, state_of
-from convoy_worker.frameworks.job_result import Checkpoint, JobResult, TrainedSteps, warn
+from convoy_worker.frameworks.job_result import Checkpoint, JobResult, warn
 from convoy_worker.patches import finishing as patches
 from convoy_worker.patches import replacing
 from convoy_worker.script.takeover import TrainerCall, is_tracker
-from convoy_worker.state.schedules import Schedule
 
 # An entry of `TrainerState.log_history`.
 Entry = dict[str, Any]
@@ -59,6 +58,8 @@ class Replay:
         self.first_step = 0
         # Loading a state resets the Trainer's `best_model_checkpoint`, so it is also kept here.
         self.best_folder: str | None = None
+        # Whether an earlier release has run the job's first steps; see `migrations`.
+        self.has_imitated_steps = False
 
     def plan_no_epochs(self, plan: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         self.epochs, steps_per_pass, *others = plan(*arguments, **options)
@@ -71,14 +72,11 @@ class Replay:
         """Replaces the event `on_train_begin`, and so returns the Trainer's `control`."""
         trainer = self.trainer
         trainer.state.num_train_epochs = self.epochs
-        # The sum of the losses since the latest log, which a state of the "step" form includes.
+        # The sum of the losses since the latest log, which a rank's state includes.
         trainer._tr_loss = torch.zeros((), device=trainer.args.device)
         trainer.control = begin(*arguments, **options)
         self.result.restore_files()
-        if self.copier:
-            self.replay_states(state_of(self.copier, trainer))
-        else:
-            self.replay_loss_form()
+        self.replay_checkpoints()
         self.result.is_loaded = True
         self.warn_of_lost_best()
         self.send_history_to_trackers()
@@ -86,21 +84,52 @@ class Replay:
         trainer.args.eval_on_start = False
         return trainer.control
 
-    def replay_states(self, state: dict[str, Any]) -> None:
+    def replay_checkpoints(self) -> None:
         trainer = self.trainer
+        rank_state = state_of(self.copier, trainer) if self.copier else {}
         for checkpoint in self.result.checkpoints:
-            self.result.load_state(checkpoint, state)
-            self.first_step = state["record"].first_step
-            if self.first_step == 0:
-                trainer.state.best_model_checkpoint = None
-            self.follow_length_of_job()
-            if trainer.state.global_step < self.first_step + checkpoint.step:
-                self.pass_skipped_steps(checkpoint.step)
+            if checkpoint.has_loss_form():
+                self.load_imitated(checkpoint)
+            else:
+                self.load(checkpoint, rank_state)
             self.save()
         # The script may now have found a later checkpoint than the job started from.
         trainer._initial_global_step = self.first_step
         trainer._total_loss_scalar += trainer._tr_loss.item()
         trainer._tr_loss.zero_()
+        if self.has_imitated_steps:
+            mean_loss = migrations.mean_loss(self.result.training)
+            trainer._total_loss_scalar = mean_loss * self.result.steps
+
+    def load(self, checkpoint: Checkpoint, rank_state: dict[str, Any]) -> None:
+        trainer = self.trainer
+        record = rank_state["record"]
+        self.result.load_state(checkpoint, rank_state)
+        self.first_step = record.first_step
+        if self.first_step == 0:
+            trainer.state.best_model_checkpoint = None
+        self.follow_length_of_job()
+        if record.imitated_steps:
+            self.rebuild_history(record.imitated_steps)
+        if trainer.state.global_step < self.first_step + checkpoint.step:
+            self.pass_skipped_steps(checkpoint.step)
+
+    def load_imitated(self, checkpoint: Checkpoint) -> None:
+        state = self.trainer.state
+        migrations.load_checkpoint(self.trainer, self.result, checkpoint)
+        state.global_step = checkpoint.step
+        state.epoch = checkpoint.step / self.steps_per_pass
+        self.follow_length_of_job()
+        self.rebuild_history(checkpoint.step)
+
+    def rebuild_history(self, imitated_steps: int) -> None:
+        history = self.trainer.state.log_history
+        later = [entry for entry in history if entry["step"] > imitated_steps]
+        earlier = migrations.rebuild_history(
+            self.result, imitated_steps, self.steps_per_pass, self.control_after
+        )
+        history[:] = earlier + later
+        self.has_imitated_steps = True
 
     def pass_skipped_steps(self, steps: int) -> None:
         """The job has skipped the last of its first `steps`. A later step has made up for that,
@@ -120,34 +149,12 @@ class Replay:
             if is_due or trainer.control.should_evaluate:
                 trainer._evaluate(None, self.ignored_keys)
 
-    def replay_loss_form(self) -> None:
-        trainer = self.trainer
-        result = self.result
-        self.follow_length_of_job()
-        history = self.rebuild_history()
-        for checkpoint in result.checkpoints:
-            self.load_parts(checkpoint, history)
-            self.save()
-        # The Trainer leaves the model in the mode in which it has last used it.
-        trainer.model.train(result.steps not in result.evaluations)
-        trainer._total_loss_scalar = mean_loss(result.training) * result.steps
-
     def follow_length_of_job(self) -> None:
         """The spec may have another length than the script's arguments."""
         if not self.result.stopped_early:
             state = self.trainer.state
             state.max_steps = self.first_step + self.result.steps
             state.num_train_epochs = math.ceil(state.max_steps / self.steps_per_pass)
-
-    def load_parts(self, checkpoint: Checkpoint, history: list[Entry]) -> None:
-        trainer = self.trainer
-        # Accelerate has wrapped the optimizer.
-        optimizer = trainer.optimizer.optimizer
-        schedule = Schedule(**schedule_options(trainer))
-        self.result.load_parts(checkpoint, trainer.model, optimizer, [schedule])
-        trainer.state.global_step = checkpoint.step
-        trainer.state.epoch = checkpoint.step / self.steps_per_pass
-        trainer.state.log_history = [entry for entry in history if entry["step"] <= checkpoint.step]
 
     def control_after(self, step: int) -> Any:
         """What the Trainer's arguments ask for after its step with this number."""
@@ -165,26 +172,6 @@ class Replay:
         if step % self.steps_per_pass == 0 or step == self.first_step + self.result.steps:
             control = flow.on_epoch_end(self.trainer.args, state, control)
         return control
-
-    def rebuild_history(self) -> list[Entry]:
-        """The entries that the Trainer would have logged, from the job's losses and metrics."""
-        training = {entry.step: entry for entry in self.result.training}
-        history = []
-        unlogged = []
-        for step in range(1, self.result.steps + 1):
-            position = {"epoch": step / self.steps_per_pass, "step": step}
-            if step in training:
-                unlogged.append(training[step])
-            if unlogged and self.control_after(step).should_log:
-                latest = unlogged[-1]
-                logs = {"loss": mean_loss(unlogged), "learning_rate": latest.learning_rate}
-                history.append(latest.values | logs | position)
-                unlogged = []
-            if metrics := self.result.evaluations.get(step):
-                history.append(
-                    {f"eval_{name}": value for name, value in metrics.items()} | position
-                )
-        return history
 
     def save(self) -> None:
         """Updates the best metric, and saves the loaded checkpoint if the Trainer would have."""
@@ -259,10 +246,3 @@ class Replay:
                     logs[name] = round(logs[name] * share, 3)
             logs["train_runtime"] = round(seconds, 4)
         log(logs, *rest, **options)
-
-
-def mean_loss(entries: list[TrainedSteps]) -> float:
-    """Like the Trainer, this leaves out losses that are not finite."""
-    finite = [entry for entry in entries if math.isfinite(entry.loss)]
-    steps = sum(entry.steps for entry in finite)
-    return sum(entry.loss * entry.steps for entry in finite) / steps if steps else math.nan

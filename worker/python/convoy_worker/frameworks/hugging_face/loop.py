@@ -1,7 +1,9 @@
 """Runs one optimizer step of a Hugging Face `Trainer` on a rank, as the Trainer's own loop does.
 
-That loop can't be resumed at an arbitrary step, so this module calls the same methods and events in
-the same order. The Trainer and its callbacks see one process, as under `python train.py`.
+The library has no method for one step: older versions write it out within the method that runs the
+whole training, and keep its position in local variables, which a recovery can't restore. So this
+module calls the same methods and events in the same order, and tests compare it with that loop.
+The Trainer and its callbacks see one process, as under `python train.py`.
 
 **Invariant:** the ranks differ only within `accumulate`, where each has its own batches. All else
 happens on every rank, with the same gradients, random numbers, logged loss and `control`.
@@ -9,6 +11,7 @@ happens on every rank, with the same gradients, random numbers, logged loss and 
 
 import inspect
 import sys
+import time
 from typing import Any
 
 import torch
@@ -20,12 +23,12 @@ from convoy_worker.distributed.gradient_average import GradientAverage, finish_a
 from convoy_worker.distributed.module_broadcasts import broadcast_buffers
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.batches import batches_per_pass
-from convoy_worker.frameworks.hugging_face.forms import EPOCH_STOP_CHANGE
 from convoy_worker.frameworks.hugging_face.missing_loss import explaining_missing_loss
 from convoy_worker.frameworks.hugging_face.recipe import Schedule, evaluates
 from convoy_worker.frameworks.hugging_face.reporting import Reporter
 from convoy_worker.frameworks.hugging_face.split_evaluation import SplitEvaluation
 from convoy_worker.frameworks.hugging_face.trainer_state import Record
+from convoy_worker.frameworks.hugging_face.unsupported import EPOCH_STOP_CHANGE
 from convoy_worker.frameworks.step_log import StepLog
 from convoy_worker.patches import hugging_face as patches
 from convoy_worker.patches import replacing
@@ -63,6 +66,8 @@ class Loop:
         self.seeder = seeder
         self.first_step = schedule.first_step
         self.ignored_keys = call_arguments.get("ignore_keys_for_eval")
+        # The number of ranks that share the batches which one device would accumulate.
+        self.spread = trainer.args.gradient_accumulation_steps / schedule.batches_per_shard
         self.steps_per_pass, self.batches_per_pass = length_of_pass(script, trainer, schedule)
         self.evaluates_by_spec = has_moved_evaluations(script, trainer, schedule)
         self.evaluation = SplitEvaluation(script, trainer, seeder)
@@ -116,10 +121,14 @@ class Loop:
             self.follow_control(step)
         elif trainer.control.should_epoch_stop:
             self.script.refuse_unless_accepted("should_epoch_stop", EPOCH_STOP_CHANGE)
+        self.end_step()
+        return self.reporter.step_values(progress.ends_epoch) | {"loss": loss}
+
+    def end_step(self) -> None:
+        """Puts the step's results into the saved state."""
         self.keep_control()
         self.record.metrics = self.reporter.step_metrics()
-        self.record.has_evaluated |= trainer.callback_handler.eval_dataloader is not None
-        return self.reporter.step_values(progress.ends_epoch) | {"loss": loss}
+        self.record.has_evaluated |= self.trainer.callback_handler.eval_dataloader is not None
 
     def stops_early(self) -> bool:
         state = self.trainer.state
@@ -185,22 +194,29 @@ class Loop:
             # The ranks' losses are averaged, so each is divided by the mean of their counts.
             items = mean_over_ranks("num_items_in_batch", items)
         trainer.current_gradient_accumulation_steps = len(batches)
-        gradient_state = trainer.accelerator.gradient_state
-        gradient_state._set_sync_gradients(len(batches) == 1)
+        if self.spread > 1:
+            # The Trainer must weigh each batch as if it had them all.
+            trainer.current_gradient_accumulation_steps *= self.spread
+            items = None if items is None else items * self.spread
+        trainer.accelerator.sync_gradients = len(batches) == 1
         self.send("on_step_begin")
         self.seeder.seed("shard", step, Rank.current.index)
         losses = []
         for number, inputs in enumerate(batches, start=1):
             is_last = number == len(batches)
-            gradient_state._set_sync_gradients(is_last)
+            trainer.accelerator.sync_gradients = is_last
             with showing_ranks(), explaining_missing_loss(trainer, inputs):
-                losses.append(trainer.training_step(model, inputs, items).detach())
+                loss = trainer.training_step(model, inputs, items).detach()
+            losses.append(loss * self.spread)
             trainer._tr_loss += losses[-1].reshape(())
             # `agree` averages this over the ranks.
             trainer.current_flos += float(trainer.floating_point_ops(inputs)) * Rank.world.size
             self.count_tokens(inputs)
             if not is_last:
                 self.send("on_substep_end")
+        if self.spread > 1:
+            # The Trainer would add up these batches, whereas the ranks take their mean.
+            scale_gradients(trainer.model, self.spread)
         if Rank.world.size > 1:
             self.synchronize(trainer.model)
         return torch.stack(losses).sum()
@@ -243,8 +259,9 @@ class Loop:
         trainer = self.trainer
         self.agree()
         has_requests = any(getattr(trainer.control, name) for name in REQUESTS)
-        # Without a start time, the Trainer logs no speed.
-        trial = start_time = None
+        trial = None
+        # `Reporter` clears the speeds. The Trainer omits them only if no time has passed.
+        start_time = time.time() - 1
         with hook_files.discarding_if(has_requests and Rank.current.index > 0):
             trainer._maybe_log_save_evaluate(
                 trainer._tr_loss,
@@ -304,9 +321,11 @@ def length_of_pass(script: Script, trainer: Any, schedule: Schedule) -> tuple[in
     """The steps and the batches of one of the Trainer's epochs."""
     accumulation = trainer.args.gradient_accumulation_steps
     has_own_batch = script.training["global_batch"] == schedule.batch_size * accumulation
-    if has_own_batch and "steps" in script.training:
+    has_own_pass = "steps" in script.training or script.steps_per_pass == schedule.steps_per_pass
+    if has_own_batch and has_own_pass:
         return schedule.steps_per_pass, schedule.batches_per_pass
-    return script.steps_per_pass, batches_per_pass(script, accumulation)
+    spread = accumulation / schedule.batches_per_shard
+    return script.steps_per_pass, batches_per_pass(script, schedule.batches_per_shard) * spread
 
 
 def has_moved_evaluations(script: Script, trainer: Any, schedule: Schedule) -> bool:
@@ -335,6 +354,12 @@ def clip_gradients(trainer: Any) -> Any:
         norm = trainer._clip_grad_norm(model) if clips else None
         return trainer._get_grad_norm(model, grad_norm=norm)
     return trainer.accelerator.clip_grad_norm_(model.parameters(), max_norm) if clips else None
+
+
+def scale_gradients(model: nn.Module, factor: float) -> None:
+    for parameter in model.parameters():
+        if parameter.grad is not None:
+            parameter.grad.mul_(factor)
 
 
 def mean_over_ranks(name: str, value: Any) -> Any:

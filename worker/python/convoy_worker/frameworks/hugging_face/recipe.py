@@ -4,6 +4,7 @@ record it for `convoy new`, and to refuse a spec that differs; see `Recipe`.
 """
 
 import math
+import sys
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -26,6 +27,8 @@ class Schedule(NamedTuple):
     """How the Trainer would train without Convoy. A *pass* is one of its epochs."""
 
     batch_size: int
+    # The batches of one rank in a step; see `Recipe.batches_per_shard`.
+    batches_per_shard: int
     batches_per_pass: float
     steps_per_pass: int
     # The steps of the checkpoint that the Trainer resumes from, which `steps` includes.
@@ -38,7 +41,7 @@ class Schedule(NamedTuple):
         return self.first_step % (self.evaluation_interval or self.steps_per_pass) != 0
 
 
-def read_schedule(call: TrainerCall, loader: Any, devices: int = 1) -> Schedule:
+def read_schedule(recipe: Recipe, call: TrainerCall, loader: Any, devices: int = 1) -> Schedule:
     arguments = call.trainer.args
     size = (
         getattr(loader.batch_sampler, "batch_size", None) or arguments.per_device_train_batch_size
@@ -52,8 +55,15 @@ def read_schedule(call: TrainerCall, loader: Any, devices: int = 1) -> Schedule:
         steps = arguments.max_steps
     else:
         steps = math.ceil(arguments.num_train_epochs * steps_per_pass)
-    interval = evaluation_interval(arguments, steps)
-    return Schedule(size, batches, steps_per_pass, resumed_steps(call, steps), steps, interval)
+    return Schedule(
+        batch_size=size,
+        batches_per_shard=recipe.batches_per_shard(size, arguments.gradient_accumulation_steps),
+        batches_per_pass=batches,
+        steps_per_pass=steps_per_pass,
+        first_step=resumed_steps(call, steps),
+        steps=steps,
+        evaluation_interval=evaluation_interval(arguments, steps),
+    )
 
 
 def evaluation_interval(arguments: Any, steps: int) -> int | None:
@@ -97,24 +107,19 @@ def declare_recipe(recipe: Recipe, trainer: Any, loader: Any, schedule: Schedule
         model=trainer.model,
     )
     recipe.declare_drop_last(drops_last(loader), schedule.batch_size)
+    if sampler_of(loader) is not loader.batch_sampler:
+        samples = batch_count(sampler_of(loader)) or len(loader.dataset)
+        recipe.declare_last_batch(samples, schedule.batches_per_shard)
     declare_length(recipe, trainer, loader, schedule)
     # Only suggest the seed to `convoy new`, without a refusal if the spec differs. The script's
     # seed still sets the initial weights, and the spec's sets the sample order and augmentation.
     need("training.seed", arguments.seed)
-    precision = None
     if arguments.bf16:
-        precision = "bf16"
-    elif arguments.fp16 and recipe.script.form == "loss":
-        precision = "f16"
-    recipe.declare_optional("training.precision", precision)
-    # In the "step" form, the Trainer applies fp16, clips the gradients and stops early itself.
-    if recipe.script.form == "loss":
-        clips = arguments.max_grad_norm is not None and arguments.max_grad_norm > 0
-        recipe.declare_optional("python.clip_norm", arguments.max_grad_norm if clips else None)
+        recipe.declare("training.precision", "bf16")
+    else:
+        recipe.choose("training.precision", "f16" if arguments.fp16 else None)
     if arguments.metric_for_best_model and evaluates(trainer):
         declare_best_model(recipe, arguments)
-    if recipe.script.form == "loss":
-        declare_patience(recipe, trainer.callback_handler.callbacks)
     suggest_kept_checkpoints(recipe.script, arguments, schedule)
 
 
@@ -172,13 +177,21 @@ def declare_best_model(recipe: Recipe, arguments: Any) -> None:
         recipe.declare("python.load_best", True)
 
 
-def declare_patience(recipe: Recipe, callbacks: list[Any]) -> None:
-    stopper_type = transformers.EarlyStoppingCallback
-    stoppers = [callback for callback in callbacks if isinstance(callback, stopper_type)]
-    stopper = stoppers[0] if stoppers else None
-    recipe.declare_optional(
-        "training.patience", stopper.early_stopping_patience if stopper else None
-    )
+def apply_spec(recipe: Recipe, trainer: Any) -> None:
+    """The Trainer clips and stops early by itself, but the spec may repeat or replace these."""
+    arguments = trainer.args
+    clip_norm = arguments.max_grad_norm if (arguments.max_grad_norm or 0) > 0 else None
+    if clip_norm := recipe.choose("python.clip_norm", clip_norm):
+        arguments.max_grad_norm = clip_norm
+    stoppers = [
+        callback
+        for callback in trainer.callback_handler.callbacks
+        if isinstance(callback, transformers.EarlyStoppingCallback)
+    ]
+    recipe.choose("training.patience", stoppers[0].early_stopping_patience if stoppers else None)
+    if stoppers and recipe.script.training.get("patience"):
+        # Convoy stops the job instead.
+        stoppers[0].early_stopping_patience = sys.maxsize
 
 
 def suggest_kept_checkpoints(script: Script, arguments: Any, schedule: Schedule) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import transformers
 
-from convoy_worker.frameworks.hugging_face.customization import training_events
+from convoy_worker.frameworks.hugging_face.hooks import training_events
 from convoy_worker.frameworks.hugging_face.outputs import is_number
 from convoy_worker.frameworks.hugging_face.recipe import metric_name
 from convoy_worker.frameworks.hugging_face.split_evaluation import SplitEvaluation
@@ -59,6 +59,11 @@ class Reporter:
     def call_event(self, event: str, *arguments: Any, **options: Any) -> Any:
         if event == "on_prediction_step":
             self.script.note_validation_batch()
+        if event == "on_log":
+            # `Trainer.log` may have added the speed.
+            clear_timings(options["logs"])
+            for entry in self.trainer.state.log_history[-1:]:
+                clear_timings(entry)
         saving = self.saving_elsewhere() if event == "on_save" else contextlib.nullcontext()
         with saving, replacing(self.evaluation, is_in_callback=True):
             control = self.original_call_event(event, *arguments, **options)

@@ -6,18 +6,22 @@ the results. Each then runs the real loop over all batches, with those results a
 """
 
 import contextlib
+import functools
+import itertools
+import types
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 import torch
-from accelerate.data_loader import DataLoaderShard, DataLoaderStateMixin
+from accelerate.data_loader import DataLoaderDispatcher, DataLoaderShard, DataLoaderStateMixin
 from accelerate.state import GradientState
 from torch.utils import data
+from transformers.trainer_pt_utils import find_batch_size
 
 from convoy_worker.data.pipelines.repeatable import with_fixed_order
 from convoy_worker.distributed.exchanges import Gather
 from convoy_worker.distributed.rank import Rank
-from convoy_worker.frameworks.hugging_face.customization import overridden_methods
+from convoy_worker.frameworks.hugging_face.hooks import overridden_methods
 from convoy_worker.frameworks.hugging_face.outputs import copy_to_host
 from convoy_worker.patches import hugging_face as patches
 from convoy_worker.patches import replacing
@@ -36,6 +40,7 @@ class Prediction(NamedTuple):
     inputs: dict[str, Any]
     # The loss, the logits and the labels.
     outputs: tuple[Any, Any, Any]
+    samples: int | None
 
 
 def is_divisible(trainer: Any) -> bool:
@@ -69,7 +74,15 @@ class SplitEvaluation:
     def __call__(self, dataloader: Any, *arguments: Any, **options: Any) -> Any:
         self.script.note_validation_batch()
         self.seeder.seed("evaluation")
-        if not (self.is_divisible and has_indexed_batches(dataloader)):
+        if is_dispatched(dataloader):
+            # It would wait for the first process to send its batches, but each rank reads its own.
+            device = self.trainer.args.device
+            dataloader.state = types.SimpleNamespace(
+                process_index=0, num_processes=1, device=device
+            )
+        if not (
+            self.is_divisible and (has_indexed_batches(dataloader) or is_dispatched(dataloader))
+        ):
             return self.original(with_fixed_order(dataloader), *arguments, **options)
         # The names of the script's own metrics may depend on the data.
         is_short = self.trainer.compute_metrics is None if self.is_sample else self.script.is_trial
@@ -125,18 +138,30 @@ class SplitEvaluation:
         self.trainer.optimizer.eval()
         ranks = self.ranks()
         own = {}
-        for number, keys in enumerate(list(dataloader.batch_sampler)[:max_batches]):
+        for number, load in enumerate(itertools.islice(self.batches(dataloader), max_batches)):
             if ranks[number % len(ranks)] == Rank.current.index:
                 self.script.note_validation_batch()
                 self.seeder.seed("evaluation", number)
                 is_divided = len(ranks) > 1
                 with hook_files.on_own_samples() if is_divided else contextlib.nullcontext():
-                    own[number] = self.predict_one(load_batch(dataloader, keys), predict)
+                    own[number] = self.predict_one(load(), predict)
         everything = gather_entries(own) if len(ranks) > 1 else own
         return [Prediction(*everything[number]) for number in sorted(everything)]
 
+    def batches(self, dataloader: Any) -> Iterator[Callable[[], Any]]:
+        """Yields a function that loads each batch. Of a stream, each rank must read all."""
+        if not is_dispatched(dataloader):
+            for keys in list(dataloader.batch_sampler):
+                yield functools.partial(load_batch, dataloader, keys)
+            return
+        for number, batch in enumerate(dataloader.base_dataloader):
+            yield functools.partial(lambda loaded: loaded, batch)
+            # One of the ranks may have drawn random numbers, but all must read the same batches.
+            self.seeder.seed("validation stream", number)
+
     def predict_one(self, batch: Any, predict: Callable[[Any], Any]) -> Any:
         trainer = self.trainer
+        samples = find_batch_size(batch)
         loss, logits, labels = predict(batch)
         if logits is not None and trainer.preprocess_logits_for_metrics:
             logits = trainer.preprocess_logits_for_metrics(logits, labels)
@@ -144,7 +169,7 @@ class SplitEvaluation:
         if "inputs" in trainer.args.include_for_metrics:
             name = getattr(trainer.model, "main_input_name", "input_ids")
             inputs[name] = batch[name]
-        return copy_to_host(Prediction(inputs, (loss, logits, labels)))
+        return copy_to_host(Prediction(inputs, (loss, logits, labels), samples))
 
 
 class Replay(DataLoaderStateMixin):
@@ -169,6 +194,8 @@ class Replay(DataLoaderStateMixin):
             for prediction in self.predictions:
                 self.current = prediction
                 self.end_of_dataloader = prediction is self.predictions[-1]
+                if self.end_of_dataloader and is_dispatched(self.loader):
+                    self.remainder = prediction.samples
                 yield prediction.inputs
         finally:
             self.end()
@@ -184,6 +211,11 @@ def has_indexed_batches(loader: Any) -> bool:
         and loader.batch_sampler is not None
         and not isinstance(loader.dataset, data.IterableDataset)
     )
+
+
+def is_dispatched(loader: Any) -> bool:
+    """Whether this is the kind of loader that Accelerate makes for a stream."""
+    return type(loader) is DataLoaderDispatcher
 
 
 def load_batch(loader: Any, keys: list[Any]) -> Any:

@@ -1,5 +1,5 @@
-"""Describes the state of a rank in the "step" form of a Hugging Face script. The rest of the script
-uses the same description to load a checkpoint into its own Trainer.
+"""Describes the state of a rank that runs a Hugging Face `Trainer`. The rest of the script uses the
+same description to load a checkpoint into its own Trainer.
 """
 
 import json
@@ -10,7 +10,7 @@ from torch import Tensor
 
 from convoy_worker.frameworks.callback_state import CallbackState
 from convoy_worker.frameworks.copying import TrainerCopier
-from convoy_worker.frameworks.hugging_face.customization import running_callbacks
+from convoy_worker.frameworks.hugging_face.hooks import running_callbacks
 from convoy_worker.script.script import Script
 from convoy_worker.tensors.packing import from_text, to_text
 
@@ -60,6 +60,8 @@ class Record:
         self.has_evaluated = False
         # The latest epoch for which `on_epoch_begin` has run.
         self.started_epoch: int | None = None
+        # The job's first steps, if the history lacks them; see `migrations`.
+        self.imitated_steps = 0
         # A copy of `log_history`, and the same with one line of JSON for each entry.
         self.history: list[Any] = []
         self.encoded_history = NO_TEXT
@@ -71,6 +73,7 @@ class Record:
             "metrics": self.metrics,
             "has_evaluated": self.has_evaluated,
             "started_epoch": self.started_epoch,
+            "imitated_steps": self.imitated_steps,
             "history": self.encoded_history,
         }
 
@@ -79,6 +82,7 @@ class Record:
         self.metrics = state["metrics"]
         self.has_evaluated = state["has_evaluated"]
         self.started_epoch = state["started_epoch"]
+        self.imitated_steps = state.get("imitated_steps", 0)
         self.replace_history(0, NO_TEXT, state["history"])
 
     def encode_history(self) -> None:

@@ -1,4 +1,4 @@
-"""Finds what a script has added to a Hugging Face `Trainer`: callbacks and overridden methods."""
+"""Finds the *hooks* of a Hugging Face `Trainer`: its callbacks and its overridden methods."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -25,7 +25,7 @@ def is_replaced(callback: object) -> bool:
 
 
 def running_callbacks(trainer: Any) -> list[Any]:
-    """The callbacks that run in the steps of the "step" form."""
+    """The callbacks that run in the job's steps."""
     callbacks = trainer.callback_handler.callbacks
     return [callback for callback in callbacks if not is_replaced(callback)]
 
