@@ -1,0 +1,39 @@
+"""A ported script is refused if its code shows that it trained on other batches."""
+
+import pytest
+
+LOOP = """
+from torch.utils.data import DataLoader
+if __name__ == "__main__":
+    loader = {}
+"""
+SAMPLER = "def sampler(dataset): return range(len(dataset))"
+
+
+@pytest.mark.parametrize(
+    ("loader", "is_refused"),
+    [
+        ("DataLoader(dataset(), 4)", True),
+        ("DataLoader(dataset(), 4, shuffle=False), DataLoader(test_set, 4)", True),
+        ("DataLoader(dataset(), 4, True), DataLoader(other, 4)", False),
+        ("DataLoader(dataset(), **options)", False),
+        ("DataLoader(validation_dataset(), 4)", False),
+    ],
+)
+def test_loader_that_keeps_its_order_is_refused(project, loader, is_refused):
+    refusal = project.tiny(LOOP.format(loader)).refusal()
+    assert ("unshuffled_data" in refusal) == is_refused
+
+
+def test_sampler_of_the_hint_ends_the_refusal(project):
+    loop = LOOP.format("DataLoader(dataset(), 4)")
+    assert SAMPLER in project.tiny(loop).refusal()
+    assert project.tiny(loop, SAMPLER).set(python={"sampler": True}).refusal() == ""
+
+
+@pytest.mark.parametrize(("samples", "is_refused"), [(80, False), (88, True)])
+def test_short_step_of_accumulated_batches_is_refused(project, samples, is_refused):
+    project.tiny("ACCUM_STEPS = 4").set(training={"short_last_batch": True})
+    project.set(python={"parameters": {"samples": samples}})
+    assert ("short_last_step" in project.refusal()) == is_refused
+    assert project.set(training={"drop_last": True}).refusal() == ""
