@@ -11,7 +11,7 @@ pytestmark = pytest.mark.usefixtures("transformers")
 def test_long_spec_that_differs_from_the_trainer_is_refused(project):
     arguments = (
         "--output_dir data/out --eval_strategy epoch --per_device_train_batch_size 16 "
-        "--num_train_epochs 7 --max_grad_norm 0 --bf16"
+        "--num_train_epochs 7 --max_grad_norm 0 --bf16 --metric_for_best_model loss"
     )
     project.write("hugging_face_main.py")
     project.set(python={"main": True, "arguments": arguments.split(), "clip_norm": 0.05})
