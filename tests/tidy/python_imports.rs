@@ -11,10 +11,11 @@ const FOLDER: &str = "worker/python/convoy_worker/";
 const PREFIX: &str = "convoy_worker.";
 
 /// The packages and top-level modules, from the bottom up.
-const LAYERS: [&str; 14] = [
+const LAYERS: [&str; 15] = [
     "process",
     "patches",
     "tensors",
+    "objects",
     "script",
     "state",
     "distributed",

@@ -33,10 +33,10 @@ from convoy_worker.data.datasets import Datasets
 from convoy_worker.data.fork_hazards import refuse_fork_hazards
 from convoy_worker.data.loading import Loader, Request, WrongThread
 from convoy_worker.data.raw_file import RawFile, RawSample
+from convoy_worker.objects.attributes import Attributes
 from convoy_worker.process import pins
 from convoy_worker.process.errors import NodeError, ScriptError
 from convoy_worker.process.memfd import memfd_create
-from convoy_worker.script.attributes import Attributes
 from convoy_worker.script.refusals import Refusals
 from convoy_worker.script.seeding import Seeder
 from PIL import Image

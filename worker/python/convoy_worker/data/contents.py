@@ -9,7 +9,6 @@ import contextlib
 import functools
 import gc
 import pickle
-import sys
 import types
 import zlib
 from collections.abc import Iterable
@@ -18,7 +17,9 @@ from typing import Any
 import torch
 
 from convoy_worker.data.batch_file import unwrapped
-from convoy_worker.script.attributes import COLLECTIONS, MAX_ENTRIES, Attributes, Snapshot, describe
+from convoy_worker.objects.attributes import Attributes, Snapshot, describe
+from convoy_worker.objects.kinds import COLLECTIONS, is_ndarray
+from convoy_worker.objects.walk import MAX_ENTRIES, Children, indexed
 
 # Arrays may be huge memory-mapped files. So that a snapshot takes only seconds, all its values
 # share this limit on the bytes read, though each gets at least MIN_VALUE_BYTES.
@@ -47,27 +48,23 @@ class Contents(Attributes):
         self.indexes = sorted(set(indexes))
         self.samples = samples
 
-    def children(self, value: Any) -> list[tuple[str, Any]]:
+    def children(self, path: str, value: Any) -> Children:
         if type(value) is CACHED_FUNCTION:
             # The cache has no public accessor, so ask the garbage collector what it holds.
-            return [
-                (f"[{index}]", item)
-                for index, item in enumerate(gc.get_referents(value)[-MAX_ENTRIES:])
-            ]
-        first = [] if is_opaque(value) else super().children(value)
-        # The dict removes the entries that both lists have.
-        return list(dict(first + self.indexed_entries(value)).items())
+            return indexed(path, gc.get_referents(value)[-MAX_ENTRIES:])
+        children = {} if is_opaque(value) else dict(super().children(path, value))
+        for index, entry in self.indexed_entries(value).items():
+            children[f"{path}[{index}]"] = entry
+        return list(children.items())
 
-    def indexed_entries(self, value: Any) -> list[tuple[str, Any]]:
+    def indexed_entries(self, value: Any) -> dict[int, Any]:
         # Bypass the `__getitem__` of subclasses, which may have side effects.
         if isinstance(value, dict) and is_long(value):
-            return [(f"[{index}]", dict.get(value, index)) for index in self.indexes]
+            return {index: dict.get(value, index) for index in self.indexes}
         is_long_sequence = type(value) in (list, tuple) and is_long(value)
         if is_long_sequence or (self.indexes and self.has_row_per_sample(value)):
-            return [
-                (f"[{index}]", value[index]) for index in self.indexes if 0 <= index < len(value)
-            ]
-        return []
+            return {index: value[index] for index in self.indexes if 0 <= index < len(value)}
+        return {}
 
     def has_row_per_sample(self, value: Any) -> bool:
         return has_rows(value) and len(value) >= self.samples
@@ -134,12 +131,7 @@ def has_rows(value: Any) -> bool:
 
 def is_array(value: Any) -> bool:
     """Whether `value` is a tensor, or a NumPy array that holds no Python objects."""
-    is_numpy = (
-        "numpy" in sys.modules
-        and isinstance(value, sys.modules["numpy"].ndarray)
-        and not value.dtype.hasobject
-    )
-    return is_numpy or isinstance(value, torch.Tensor)
+    return is_ndarray(value) or isinstance(value, torch.Tensor)
 
 
 def is_opaque(value: Any) -> bool:

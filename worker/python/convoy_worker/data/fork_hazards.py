@@ -6,8 +6,8 @@ import ast
 import re
 from typing import Any
 
+from convoy_worker.objects.attributes import Attributes, container_of
 from convoy_worker.process.errors import list_names
-from convoy_worker.script.attributes import Attributes, container_of
 from convoy_worker.script.call_graph import LAMBDA, CallGraph, name_of
 from convoy_worker.script.script import Script
 

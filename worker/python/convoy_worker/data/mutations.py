@@ -24,7 +24,8 @@ from convoy_worker.data.contents import (
 from convoy_worker.data.datasets import Datasets
 from convoy_worker.data.loading import Request
 from convoy_worker.data.samples import innermost
-from convoy_worker.script.attributes import COLLECTIONS, PLAIN, Snapshot, describe
+from convoy_worker.objects.attributes import Snapshot, describe
+from convoy_worker.objects.kinds import COLLECTIONS, PLAIN
 
 # Limits on how often and how long each half of a batch is reread. Many reads are needed, since an
 # augmentation may be applied only rarely.
@@ -77,7 +78,7 @@ class Watch:
     def observe(self, value: Any) -> Observation:
         plain = {
             suffix: str(describe(child, self.limit))
-            for suffix, child in self.contents.children(value)
+            for suffix, child in self.contents.children("", value)
             if issubclass(type(child), PLAIN)
         }
         length = len(value) if is_container(value) else None

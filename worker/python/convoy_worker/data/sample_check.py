@@ -22,6 +22,7 @@ from convoy_worker.data.contents import changed_paths, contents_of
 from convoy_worker.data.datasets import Datasets
 from convoy_worker.data.loading import Request
 from convoy_worker.data.mutations import Search
+from convoy_worker.objects.attributes import Snapshot
 from convoy_worker.process.errors import (
     DATASET_CURE,
     NODE_ERRORS,
@@ -33,7 +34,6 @@ from convoy_worker.process.errors import (
 )
 from convoy_worker.process.known_errors import Note
 from convoy_worker.process.warning_log import Warn
-from convoy_worker.script.attributes import Snapshot
 
 # Comparisons may take this fraction of a loader's time, so cheap samples are compared more often. A
 # loader earns credit as time passes, and spends it on comparisons.

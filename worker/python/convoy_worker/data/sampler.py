@@ -30,9 +30,9 @@ from convoy_worker.data.draws import (
 )
 from convoy_worker.data.loading import Request
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.objects.attributes import Attributes, Snapshot, differences
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need
-from convoy_worker.script.attributes import Attributes, Snapshot, differences
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.script.stated_batch import stated_loader_batch

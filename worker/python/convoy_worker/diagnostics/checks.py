@@ -22,6 +22,13 @@ from convoy_worker.data.datasets import BatchSource, to_device
 from convoy_worker.diagnostics.comparisons import Probe, all_equal, differing, explaining
 from convoy_worker.diagnostics.inspection import Inspection
 from convoy_worker.diagnostics.kernel_probe import kernel_digest
+from convoy_worker.objects.attributes import (
+    Attributes,
+    Snapshot,
+    container_of,
+    differences,
+    root_of,
+)
 from convoy_worker.process.errors import (
     DATASET_CURE,
     RANDOMNESS_CURE,
@@ -31,7 +38,6 @@ from convoy_worker.process.errors import (
     list_names,
 )
 from convoy_worker.script import hook_files, packages
-from convoy_worker.script.attributes import Attributes, Snapshot, container_of, differences, root_of
 from convoy_worker.script.sources import MAX_VERSIONS, shorten
 from convoy_worker.tensors.kernel_settings import needs_unfused_attention
 from convoy_worker.training.replica import Replica

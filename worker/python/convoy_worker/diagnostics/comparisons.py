@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from convoy_worker.script.attributes import Snapshot, differences
+from convoy_worker.objects.attributes import Snapshot, differences
 
 # The digests "batch" and "result" of one shard. Some checks compare other digests in this form.
 Probe = dict[str, str]

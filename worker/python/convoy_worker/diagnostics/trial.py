@@ -22,8 +22,8 @@ from convoy_worker.diagnostics.check_server import hand_over
 from convoy_worker.diagnostics.checks import Checks, batch_digest
 from convoy_worker.diagnostics.comparisons import Probe
 from convoy_worker.diagnostics.inspection import ShardInStep
+from convoy_worker.objects.attributes import Snapshot, container_of, differences
 from convoy_worker.process.errors import RANDOMNESS_CURE, Code, ScriptError, list_names
-from convoy_worker.script.attributes import Snapshot, container_of, differences
 from convoy_worker.script.stated_batch import stated_batch
 from convoy_worker.tensors.packing import pack, unpack
 

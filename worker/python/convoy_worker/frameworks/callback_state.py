@@ -13,10 +13,10 @@ from torch import Tensor, nn
 
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.copying import TrainerCopier
+from convoy_worker.objects import kinds
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.snapshot import read_rank_zero
 from convoy_worker.ranks.state import RankState
-from convoy_worker.ranks.tracking import kinds
 from convoy_worker.ranks.tracking.baseline import Scope
 from convoy_worker.ranks.tracking.tracker import Tracker, is_stepped
 from convoy_worker.script.hardware import OPTIONS_ATTRIBUTE

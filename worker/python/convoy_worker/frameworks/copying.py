@@ -15,9 +15,11 @@ from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.data_settings import DataSettings
 from convoy_worker.frameworks.reachable import Reachable, hooks_of
 from convoy_worker.frameworks.variables import Variable, Variables
+from convoy_worker.objects import contents, kinds
+from convoy_worker.objects.contents import Contents
+from convoy_worker.objects.kinds import Kind
+from convoy_worker.objects.walk import own_cells
 from convoy_worker.process.errors import Code, ScriptError
-from convoy_worker.ranks.tracking import kinds
-from convoy_worker.ranks.tracking.kinds import Contents, Kind
 from convoy_worker.script.script import Script
 
 COPYING_METHODS = ("__deepcopy__", "__reduce__", "__reduce_ex__")
@@ -134,23 +136,23 @@ class ObjectCopier:
         return self.copy_composite(part) if type(part) is tuple else self.copy(part)
 
     def copy_composite(self, value: Any) -> Any:
-        parts = kinds.parts_of(value)
+        parts = contents.parts_of(value)
         copies = list(map(self.copy_part, parts))
         if all(part is copied for part, copied in zip(parts, copies, strict=True)):
             return value
-        return kinds.compose(type(value), copies)
+        return contents.compose(type(value), copies)
 
     def copy_holder(self, holder: Any) -> Any:
         """This bypasses `__getstate__`, with which many classes drop what pickle can't store."""
-        copied = kinds.new_holder(type(holder), kinds.max_length_of(holder))
+        copied = contents.new_holder(type(holder), contents.max_length_of(holder))
         self.memo[id(holder)] = copied
-        attributes, items = kinds.read(holder)
+        attributes, items = contents.read(holder)
         attributes = {name: self.copy(value) for name, value in attributes.items()}
-        kinds.write(copied, Contents(attributes, list(map(self.copy, items))))
+        contents.write(copied, Contents(attributes, list(map(self.copy, items))))
         return copied
 
     def copy_function(self, function: types.FunctionType) -> Any:
-        own = set(map(id, kinds.own_cells(function).values()))
+        own = set(map(id, own_cells(function).values()))
         closure = tuple(
             self.copy(cell) if id(cell) in own else cell for cell in function.__closure__ or ()
         )

@@ -11,8 +11,8 @@ from torch.utils.data import DataLoader
 
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.reachable import DataSearch
-from convoy_worker.ranks.tracking.baseline import is_same
-from convoy_worker.ranks.tracking.kinds import Kind
+from convoy_worker.objects.contents import is_same
+from convoy_worker.objects.kinds import Kind
 from convoy_worker.script.script import Script
 
 # Those nearest to the datasets come first.

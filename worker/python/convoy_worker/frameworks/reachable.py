@@ -1,8 +1,8 @@
 """Finds what a Trainer's objects and their code refer to, and decides which of it ranks share."""
 
 import copy
+import math
 import types
-from collections import deque
 from collections.abc import Iterable
 from typing import Any
 
@@ -10,11 +10,12 @@ import torch
 from torch import Tensor, nn
 from torch.utils.data import DataLoader, Dataset
 
-from convoy_worker.frameworks.variables import UNSET, Use, globals_used_by, variables_of_class
-from convoy_worker.ranks.tracking import kinds
+from convoy_worker.frameworks.variables import Use, globals_used_by, variables_of_class
+from convoy_worker.objects import kinds
+from convoy_worker.objects.contents import UNSET, leaves_of
+from convoy_worker.objects.kinds import Kind, is_job_class, kind_of
+from convoy_worker.objects.walk import MAX_ITEMS, Children, Walk, named, references
 from convoy_worker.ranks.tracking.baseline import MAX_ARRAY_BYTES, is_data
-from convoy_worker.ranks.tracking.kinds import Kind, kind_of
-from convoy_worker.script.fingerprints import is_job_class
 
 # In a data module or a global, a larger array is taken for data.
 MAX_SETTING_BYTES = 1 << 20
@@ -22,44 +23,30 @@ MAX_SETTING_BYTES = 1 << 20
 MAX_DATA_OBJECTS = 20_000
 
 
-class Search:
-    """Lists objects breadth first. It follows the job's code to the variables that it uses."""
+class Search(Walk):
+    """Besides `references`, this follows the job's code to the variables that it uses."""
 
-    def __init__(self) -> None:
-        # The objects, and the path at which each was first found, by id.
-        self.objects: dict[int, Any] = {}
-        self.paths: dict[int, str] = {}
-        # The ids of the objects that refer to each object.
-        self.parents: dict[int, list[int]] = {}
+    def __init__(self, starts: dict[str, Any], max_objects: float = math.inf) -> None:
+        super().__init__(self.children_of)
         # By the id of the variable's owner and its attribute.
         self.uses: dict[tuple[int, str], Use] = {}
-
-    def run(self, starts: dict[str, Any], max_objects: float = float("inf")) -> None:
-        queue = deque((path, start, 0) for path, start in starts.items())
-        while queue and len(self.objects) < max_objects:
-            path, value, parent = queue.popleft()
-            if kind_of(value) is Kind.VALUE:
-                continue
-            self.parents.setdefault(id(value), []).append(parent)
-            if id(value) not in self.objects:
-                self.objects[id(value)] = value
-                self.paths[id(value)] = path
-                children = self.children_of(path, value)
-                queue.extend((child_path, child, id(value)) for child_path, child in children)
+        for _ in self.run(starts.items()):
+            if len(self.objects) >= max_objects:
+                break
 
     def kind_of(self, value: Any) -> Kind:
         return kind_of(value)
 
-    def children_of(self, path: str, value: Any) -> list[tuple[str, Any]]:
+    def children_of(self, path: str, value: Any) -> Children:
         kind = self.kind_of(value)
-        children = [(path + suffix, child) for suffix, child in kinds.children_of(value, kind)]
+        children = references(path, value, kind)
         uses: list[Use] = []
         if kind is Kind.HOLDER:
             children.append((f"{path}.__class__", type(value)))
         elif kind is Kind.FUNCTION:
             uses = globals_used_by(value)
         elif kind is Kind.ARRAY and isinstance(value, Tensor):
-            children += [(f"{path}.{name}", child) for name, child in vars(value).items()]
+            children += named(path, vars(value))
             children.append((f"{path}.hooks", tuple(map(tuple, hooks_of(value)))))
         elif self.enters_class(value):
             uses, methods = variables_of_class(value)
@@ -81,10 +68,9 @@ class HookSearch(Search):
     """Finds what the Trainer's hooks may use. It stops at datasets and at other shared objects."""
 
     def __init__(self, roots: dict[str, Any], shared: Iterable[Any]) -> None:
-        super().__init__()
         self.root_ids = set(map(id, roots.values()))
         self.shared_ids = set(map(id, shared))
-        self.run(roots)
+        super().__init__(roots)
 
     def kind_of(self, value: Any) -> Kind:
         if id(value) in self.root_ids and kinds.native_base(type(value)):
@@ -99,14 +85,13 @@ class DataSearch(Search):
     """Finds what loading a batch may use. It stops at the objects that each rank must own."""
 
     def __init__(self, hooks: HookSearch) -> None:
-        super().__init__()
         self.hooks = hooks
         starts = {}
         for key, value in hooks.objects.items():
             cls = value if issubclass(type(value), type) else type(value)
             if key in hooks.shared_ids or issubclass(cls, Dataset | DataLoader):
                 starts[hooks.paths[key]] = value
-        self.run(starts, MAX_DATA_OBJECTS)
+        super().__init__(starts, MAX_DATA_OBJECTS)
 
     def kind_of(self, value: Any) -> Kind:
         if self.is_owned(value):
@@ -125,13 +110,9 @@ class DataSearch(Search):
     def shared_ids(self) -> set[int]:
         """Leaves out what leads to an owned object, such as a dict with the model and a path."""
         owned = [key for key, value in self.objects.items() if self.is_owned(value)]
-        remaining = self.objects.keys() - owned
-        # The loop also visits the ids that it appends.
-        for key in owned:
-            for parent in remaining.intersection(self.parents[key]):
-                if kind_of(self.objects[parent]) is not Kind.CONSTANT:
-                    remaining.remove(parent)
-                    owned.append(parent)
+        holders = {key for key, value in self.objects.items() if kind_of(value) != Kind.CONSTANT}
+        leading = holders.intersection(self.ancestors(owned, holders.__contains__))
+        remaining = self.objects.keys() - owned - leading
         # A closure is copied, but the objects in its cells may still be shared.
         closures = (types.FunctionType, types.CellType)
         return {key for key in remaining if type(self.objects[key]) not in closures}
@@ -165,7 +146,7 @@ class Reachable:
             max_bytes = MAX_SETTING_BYTES if self.may_be_data(value) else MAX_ARRAY_BYTES
             return is_data(value, self.weight_sizes, max_bytes)
         if type(value) in (dict, list, set):
-            return len(value) > kinds.MAX_ITEMS and self.may_be_data(value)
+            return len(value) > MAX_ITEMS and self.may_be_data(value)
         return kind is Kind.CONSTANT or kinds.is_from(type(value), kinds.TABLE_PACKAGES)
 
     def may_be_data(self, value: Any) -> bool:
@@ -194,7 +175,7 @@ class Reachable:
         if use.is_assigned and key not in self.data.uses:
             return True
         value = use.variable.read()
-        return value is not UNSET and any(map(self.is_copied, kinds.leaves_of(value)))
+        return value is not UNSET and any(map(self.is_copied, leaves_of(value)))
 
     def is_copied(self, value: Any) -> bool:
         kind = self.hooks.kind_of(value)
@@ -202,8 +183,8 @@ class Reachable:
             return False
         if kind is not Kind.FUNCTION:
             return True
-        children = tuple(child for _, child in kinds.children_of(value, kind))
-        return any(map(self.is_copied, kinds.leaves_of(children)))
+        children = tuple(child for _, child in references("", value, kind))
+        return any(map(self.is_copied, leaves_of(children)))
 
 
 def hooks_of(tensor: Tensor) -> tuple[list[Any], list[Any]]:

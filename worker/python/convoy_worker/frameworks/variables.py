@@ -9,11 +9,9 @@ import sys
 import types
 from typing import Any, NamedTuple
 
-from convoy_worker.ranks.tracking import kinds
-from convoy_worker.script.fingerprints import is_job_file
-
-# The value of a variable that does not exist.
-UNSET = object()
+from convoy_worker.objects.contents import UNSET, attributes_of
+from convoy_worker.objects.kinds import is_job_file
+from convoy_worker.objects.walk import own_cells
 
 
 class Variable(NamedTuple):
@@ -24,7 +22,7 @@ class Variable(NamedTuple):
         if isinstance(self.owner, types.ModuleType | type):
             return vars(self.owner).get(self.attribute, UNSET)
         if isinstance(self.owner, types.CellType):
-            return kinds.read(self.owner).attributes.get(self.attribute, UNSET)
+            return attributes_of(self.owner).get(self.attribute, UNSET)
         return getattr(self.owner, self.attribute)
 
     def write(self, value: Any) -> None:
@@ -94,7 +92,7 @@ def variables_of_class(cls: type) -> tuple[list[Use], list[types.FunctionType]]:
         if not functions and not name.startswith("__") and not hasattr(type(value), "__get__"):
             uses.append(Use(path, Variable(cls, name)))
         for function in functions:
-            for free_name, cell in kinds.own_cells(function).items():
+            for free_name, cell in own_cells(function).items():
                 is_assigned = free_name in names_in(function.__code__).assigned
                 variable = Variable(cell, "cell_contents")
                 uses.append(Use(f"{path}.{free_name}", variable, is_assigned))

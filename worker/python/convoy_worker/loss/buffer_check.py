@@ -16,8 +16,8 @@ import torch
 from torch import nn
 
 from convoy_worker.loss.buffers import FRACTION_BITS, Buffers, find_buffer
+from convoy_worker.objects.attributes import Snapshot
 from convoy_worker.process.errors import list_names
-from convoy_worker.script.attributes import Snapshot
 from convoy_worker.script.refusals import Refuse
 from convoy_worker.state.format import cures_for_new_tensors
 from convoy_worker.state.quantizers import is_quantizer_statistic

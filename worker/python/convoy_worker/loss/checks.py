@@ -20,8 +20,8 @@ from convoy_worker.diagnostics.inspection import Inspection, ObservedPass, Shard
 from convoy_worker.diagnostics.observer import Observer, is_finite
 from convoy_worker.loss.replica import LossReplica
 from convoy_worker.loss.startup_values import StartupValues
+from convoy_worker.objects.attributes import Snapshot, container_of, differences
 from convoy_worker.process.errors import Code, NodeError, ScriptError, classify, list_names
-from convoy_worker.script.attributes import Snapshot, container_of, differences
 from convoy_worker.state.encoding import Encoder
 from convoy_worker.state.schedule_free import check_needs_no_mode
 from convoy_worker.tensors.compilation import without_compilation

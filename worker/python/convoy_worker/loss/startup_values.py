@@ -8,132 +8,63 @@ passes, however much it changes.
 
 import contextlib
 import copy
-import sys
 import types
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Iterator
 from typing import Any
 
 import torch
 from torch import Tensor, nn
-from torch.utils.data import DataLoader, Dataset
 
-from convoy_worker.script.attributes import (
-    MODULE_INTERNALS,
-    PLAIN,
-    Attributes,
-    describe,
-    is_derived,
-    public_items,
-)
-from convoy_worker.script.fingerprints import is_harmless, is_iterator, is_job_class
+from convoy_worker.objects import contents, kinds
+from convoy_worker.objects.attributes import Attributes, describe
+from convoy_worker.objects.contents import UNSET, Contents, changed_names, has_same_items
+from convoy_worker.objects.kinds import PLAIN
+from convoy_worker.objects.walk import MAX_ITEMS, Children, cells_of, own_attributes
 from convoy_worker.state.derived_entries import load_state_dict
 from convoy_worker.tensors.packing import storage_address
 
-# A container that is longer at startup is taken for constant data, and is not copied.
-MAX_ENTRIES = 4096
 # Of a larger tensor or array, only this many elements are compared, and no copy is kept.
 MAX_ELEMENTS = 4096
 CONTAINER_TYPES = (dict, list, deque, set)
 HOOKS = ("_forward_hooks", "_forward_pre_hooks")
 
-# What a `Holder` refers to, by attribute name, key or index.
-Entries = dict[Any, Any]
-
 
 class Holder:
-    """An object whose references to other objects can be read and put back: the attributes of an
-    instance, a class, a function or a Python module.
-    """
+    """An object, class, Python module or cell of a closure, whose contents can be put back."""
 
     def __init__(self, path: str, owner: Any) -> None:
         self.path = path
         self.owner = owner
         self.at_startup = self.read()
 
-    def read(self) -> Entries:
-        items = public_items(self.owner)
-        if isinstance(self.owner, nn.Module):
-            return {
+    def read(self) -> Contents:
+        attributes, items = contents.read(self.owner)
+        if type(self.owner).__dictoffset__:
+            attributes = own_attributes(self.owner)
+        if not is_searched(self.owner):
+            # Of a library's object, take only the settings, which no thread or cache is tied to.
+            attributes = {
                 name: item
-                for name, item in items
-                if name not in MODULE_INTERNALS and not is_derived(self.owner, name)
+                for name, item in attributes.items()
+                if issubclass(type(item), PLAIN) and not str(name).startswith("_")
             }
-        if is_searched(self.owner):
-            return dict(items)
-        # Of a library's object, take only the settings, which no thread or cache is tied to.
-        return {
-            name: item
-            for name, item in items
-            if issubclass(type(item), PLAIN) and not str(name).startswith("_")
-        }
+        return Contents(attributes, items)
 
-    def write(self, entries: Entries) -> None:
-        # Bypass `__setattr__`, which may forbid or redirect assignments.
-        is_class = isinstance(self.owner, type)
-        for name in self.keys_differing_from(entries):
-            if name in entries and is_class:
-                type.__setattr__(self.owner, name, entries[name])
-            elif name in entries:
-                vars(self.owner)[name] = entries[name]
-            elif is_class:
-                type.__delattr__(self.owner, name)
-            else:
-                del vars(self.owner)[name]
-
-    def keys_differing_from(self, entries: Entries) -> list[Any]:
-        now = self.read()
-        return [
-            key
-            for key in entries | now
-            if key not in now or key not in entries or not is_same(now[key], entries[key])
-        ]
+    def write(self, wanted: Contents) -> None:
+        attributes, items = self.read()
+        for name in changed_names(attributes, wanted.attributes):
+            contents.assign(self.owner, name, wanted.attributes.get(name, UNSET))
+        if not has_same_items(self.owner, items, wanted.items):
+            contents.write_items(self.owner, wanted.items)
 
     def changed_paths(self) -> list[str]:
-        return [f"{self.path}.{name}" for name in self.keys_differing_from(self.at_startup)]
-
-
-class ContainerHolder(Holder):
-    def read(self) -> Entries:
-        # Bypass a subclass's `items`, which may build its entries, as transformers' mappings do.
-        if isinstance(self.owner, OrderedDict):
-            return dict(OrderedDict.items(self.owner))
-        if isinstance(self.owner, dict):
-            return dict(dict.items(self.owner))
-        return dict(enumerate(self.owner))
-
-    def write(self, entries: Entries) -> None:
-        if not self.keys_differing_from(entries):
-            return
-        self.owner.clear()
-        if isinstance(self.owner, dict):
-            for key, item in entries.items():
-                self.owner[key] = item
-        elif isinstance(self.owner, set):
-            self.owner.update(entries.values())
-        else:
-            self.owner.extend(entries.values())
-
-    def changed_paths(self) -> list[str]:
-        return [self.path] if self.keys_differing_from(self.at_startup) else []
-
-
-class CellHolder(Holder):
-    """The variables that a function shares with the function that has defined it."""
-
-    def cells(self) -> dict[str, types.CellType]:
-        return dict(zip(self.owner.__code__.co_freevars, self.owner.__closure__, strict=True))
-
-    def read(self) -> Entries:
-        empty = types.CellType()
-        return {name: cell.cell_contents for name, cell in self.cells().items() if cell != empty}
-
-    def write(self, entries: Entries) -> None:
-        for name in self.keys_differing_from(entries):
-            if name in entries:
-                self.cells()[name].cell_contents = entries[name]
-            else:
-                del self.cells()[name].cell_contents
+        attributes, items = self.read()
+        names = changed_names(self.at_startup.attributes, attributes)
+        paths = [f"{self.path}.{name}".removesuffix(".cell_contents") for name in names]
+        if not has_same_items(self.owner, self.at_startup.items, items):
+            paths.append(self.path)
+        return paths
 
 
 class WatchedValue:
@@ -146,7 +77,7 @@ class WatchedValue:
         self.copy: Any = None
         if isinstance(value, Tensor) and value.numel() <= MAX_ELEMENTS:
             self.copy = value.detach().clone()
-        elif is_array(value) and value.size <= MAX_ELEMENTS:
+        elif kinds.is_ndarray(value) and value.size <= MAX_ELEMENTS:
             self.copy = value.copy()
 
     def has_changed(self) -> bool:
@@ -162,7 +93,7 @@ class WatchedValue:
             if isinstance(value, Tensor):
                 stack.callback(setattr, value, "data", value.data)
                 value.data = torch.zeros_like(value) if self.copy is None else self.copy.clone()
-            elif is_array(value) and value.flags.writeable:
+            elif kinds.is_ndarray(value) and value.flags.writeable:
                 stack.callback(value.__setitem__, ..., value.copy())
                 value[...] = 0 if self.copy is None else self.copy
             yield
@@ -171,12 +102,12 @@ class WatchedValue:
 class RevertedAttributes(Attributes):
     """The objects that `StartupValues` covers."""
 
-    def children(self, value: Any) -> list[tuple[str, Any]]:
+    def children(self, path: str, value: Any) -> Children:
         if not is_searched(value):
             return []
-        children = super().children(value)
+        children = super().children(path, value)
         if isinstance(value, nn.Module):
-            children += [(f".{name}", vars(value)[name]) for name in HOOKS if name in vars(value)]
+            children += [(f"{path}.{name}", vars(value).get(name)) for name in HOOKS]
         return children
 
 
@@ -194,22 +125,22 @@ class StartupValues:
         # The memory that is saved with the state.
         self.storages = set(map(storage_address, [*model.parameters(), *model.buffers()]))
         for path, value in reachable.walk():
-            if not isinstance(value, PLAIN) and not is_left_alone(value):
+            if not kinds.is_value_class(type(value)) and not is_left_alone(value):
                 self.add(path, value)
 
     def add(self, path: str, value: Any) -> None:
         if isinstance(value, Tensor):
             self.add_tensor(path, value)
-        elif is_array(value) or is_iterator(value):
+        elif kinds.is_ndarray(value) or kinds.is_iterator(value):
             self.watched.append(WatchedValue(path, value))
         elif isinstance(value, CONTAINER_TYPES):
-            if len(value) <= MAX_ENTRIES:
-                self.holders.append(ContainerHolder(path, value))
+            if len(value) <= MAX_ITEMS:
+                self.holders.append(Holder(path, value))
         elif isinstance(value, type | types.FunctionType):
             if value.__module__ in self.modules:
                 self.holders.append(Holder(path, value))
-                if getattr(value, "__closure__", None):
-                    self.holders.append(CellHolder(path, value))
+                cells = cells_of(value) if isinstance(value, types.FunctionType) else {}
+                self.holders += [Holder(f"{path}.{name}", cell) for name, cell in cells.items()]
         elif type(value).__dictoffset__:
             self.holders.append(Holder(path, value))
         if isinstance(value, nn.Module):
@@ -265,26 +196,14 @@ def is_searched(value: Any) -> bool:
     return (
         issubclass(kind, (*CONTAINER_TYPES, tuple, type, nn.Module))
         or kind.__module__ in ("argparse", "builtins", "functools", "types")
-        or is_job_class(kind)
+        or kinds.is_job_class(kind)
     )
 
 
 def is_left_alone(value: Any) -> bool:
-    """Datasets have their own checks, and schedulers are saved. Convoy resets metrics itself."""
+    """Schedulers are saved, and Convoy resets metrics itself."""
     kind: type = type(value)
-    if is_harmless(kind) or issubclass(kind, Dataset | DataLoader):
+    if kinds.is_unwatched(kind) or str(kind.__module__).startswith("torchmetrics."):
         return True
-    if str(kind.__module__).startswith("torchmetrics."):
-        return True
-    has_optimizer = "optimizer" in dict(public_items(value))
+    has_optimizer = "optimizer" in own_attributes(value)
     return has_optimizer and hasattr(kind, "state_dict") and not issubclass(kind, nn.Module)
-
-
-def is_same(first: Any, second: Any) -> bool:
-    if first is second:
-        return True
-    return type(first) is type(second) and isinstance(first, PLAIN) and bool(first == second)
-
-
-def is_array(value: Any) -> bool:
-    return isinstance(value, getattr(sys.modules.get("numpy"), "ndarray", ()))

@@ -7,6 +7,7 @@ from typing import Any
 
 from torch import Tensor
 
+from convoy_worker.objects.attributes import Snapshot, differences
 from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.ranks.cures import (
     EQUAL_SETTINGS_CURE,
@@ -14,7 +15,6 @@ from convoy_worker.ranks.cures import (
     SPLIT_OPTIMIZER_CURE,
 )
 from convoy_worker.ranks.state import RankState
-from convoy_worker.script.attributes import Snapshot, differences
 from convoy_worker.state.encoding import Encoder
 from convoy_worker.state.format import MODEL_PREFIX
 from convoy_worker.state.optimization import parameters_of

@@ -22,6 +22,7 @@ from convoy_worker.diagnostics.comparisons import Probe, stable_differences
 from convoy_worker.diagnostics.inspection import Inspection, ShardInStep
 from convoy_worker.distributed.peers import MissingRank, Peers, RecordingPeers, ReplayingPeers
 from convoy_worker.distributed.pending_gradients import drop_all_but_pending
+from convoy_worker.objects.attributes import Attributes, Snapshot, container_of, differences
 from convoy_worker.process.errors import Code, ConvoyError, ScriptError, list_names, noting
 from convoy_worker.process.known_errors import Note
 from convoy_worker.ranks.agreement import require_agreement
@@ -39,13 +40,6 @@ from convoy_worker.ranks.snapshot import RANK_PREFIX
 from convoy_worker.ranks.step import Work
 from convoy_worker.ranks.tracking.arrays import SCALARS
 from convoy_worker.ranks.tracking.tracker import TRACKED
-from convoy_worker.script.attributes import (
-    Attributes,
-    Snapshot,
-    container_of,
-    differences,
-    public_items,
-)
 from convoy_worker.state.encoding import JSON_NAME, ROOT
 from convoy_worker.state.format import MODEL_PREFIX
 
@@ -269,13 +263,9 @@ class RankChecks(Checks):
 
     def global_objects(self) -> Snapshot:
         """Describes each global's identity and contents, without keeping a reference to it."""
-        modules = self.attributes.modules
-        identities = {
-            f"{name}.{key}": f"{id(value)}"
-            for name, module in modules.items()
-            for key, value in public_items(module)
-        }
-        contents = Attributes({}, modules.values()).snapshot()
+        attributes = Attributes({}, self.attributes.modules.values())
+        identities = {path: id(value) for path, value in attributes.globals()}
+        contents = attributes.snapshot()
         return {
             path: f"{identities.get(path)} {contents.get(path)}" for path in identities | contents
         }

@@ -12,8 +12,9 @@ from typing import Any
 
 import torch
 
+from convoy_worker.objects.kinds import is_job_class
 from convoy_worker.process.errors import StateMismatch
-from convoy_worker.ranks.state_parts import has_own_state, is_script_class, is_script_object
+from convoy_worker.ranks.state_parts import has_own_state, is_script_object
 from convoy_worker.state.encoding import Decoder, Encoder
 
 
@@ -59,7 +60,7 @@ def find_class(module: str, name: str) -> type | None:
     their attributes alone; otherwise None. Never imports a module.
     """
     kind = getattr(sys.modules.get(module), "__dict__", {}).get(name)
-    if not isinstance(kind, type) or not is_script_class(kind):
+    if not isinstance(kind, type) or not is_job_class(kind):
         return None
     constructor: object = kind.__new__
     return kind if constructor is object.__new__ else None

@@ -24,6 +24,7 @@ from torch.overrides import TorchFunctionMode
 from convoy_worker.distributed import pending_gradients
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank import Rank
+from convoy_worker.objects.attributes import Attributes, global_ids
 from convoy_worker.process.errors import ScriptError, StateMismatch, noting
 from convoy_worker.process.known_errors import Note
 from convoy_worker.ranks.frozen import NOTHING_UNCHANGED, Checksums, Comparison
@@ -32,7 +33,6 @@ from convoy_worker.ranks.snapshot import Recipe, Snapshot
 from convoy_worker.ranks.state import Captured, RankState
 from convoy_worker.ranks.unsaved_entries import UnsavedEntries
 from convoy_worker.script import hook_files
-from convoy_worker.script.attributes import Attributes, global_ids
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.state.encoding import JSON_NAME, Encoder

@@ -9,8 +9,8 @@ from typing import Any
 from torch import Tensor
 
 from convoy_worker.distributed.rank import RankObserver
+from convoy_worker.objects.attributes import Attributes, differences
 from convoy_worker.ranks.local_ranks import LocalRank
-from convoy_worker.script.attributes import Attributes, differences
 from convoy_worker.tensors.kernel_settings import may_have_fused_attention
 
 

@@ -5,7 +5,6 @@ A module, hook or closure may also refer to an original. If a restore replaced i
 reference would keep pointing to the stale object.
 """
 
-import sys
 from collections import deque
 from collections.abc import Container, Iterator
 from typing import Any
@@ -13,6 +12,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from convoy_worker.objects.kinds import is_numpy
 from convoy_worker.ranks.state_parts import items_of
 from convoy_worker.tensors.packing import is_expanded
 
@@ -150,5 +150,4 @@ def is_mutable(value: Any) -> bool:
 
 def is_array(value: Any) -> bool:
     """Whether `value` is a NumPy array. A 0-d array does not count: it is stored as a number."""
-    numpy = sys.modules.get("numpy")
-    return numpy is not None and isinstance(value, numpy.ndarray) and value.ndim > 0
+    return is_numpy(type(value), "ndarray") and value.ndim > 0

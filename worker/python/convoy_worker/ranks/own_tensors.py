@@ -2,11 +2,11 @@
 
 from torch import Tensor, nn
 
+from convoy_worker.objects.attributes import Attributes
 from convoy_worker.ranks.encoding import RankEncoder
 from convoy_worker.ranks.local_ranks import LocalRanks
 from convoy_worker.ranks.snapshot import with_prefix
 from convoy_worker.ranks.state import RankState
-from convoy_worker.script.attributes import Attributes
 from convoy_worker.tensors.packing import Tensors
 
 # Plain entries, and objects with a `state_dict`; see `RankState.describe`.

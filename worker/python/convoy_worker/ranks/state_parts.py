@@ -5,7 +5,6 @@ differently: *objects* with their own `state_dict`, the *containers* that hold t
 
 import argparse
 import enum
-import sys
 import types
 from collections import deque
 from collections.abc import Container, Iterable
@@ -16,11 +15,10 @@ from torch import Tensor, nn
 from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
 from convoy_worker.distributed.data_parallel import unwrapped
-from convoy_worker.distributed.rank import Rank
+from convoy_worker.objects.kinds import is_job_class
+from convoy_worker.objects.walk import MAX_ENTRIES, own_attributes
 from convoy_worker.process.errors import Code, ScriptError
-from convoy_worker.process.job_code import short_name
 from convoy_worker.ranks.libraries.state import is_prepared_scheduler
-from convoy_worker.script.attributes import MAX_ENTRIES, MODULE_INTERNALS
 from convoy_worker.state.optimizer_wrappers import is_optimizer
 
 NAMESPACES = (argparse.Namespace, types.SimpleNamespace)
@@ -116,9 +114,7 @@ class StateParts:
         """Adds the optimizers, schedulers and scalers that a module holds as attributes, which its
         `state_dict` omits. A script's trainer class may be such a module.
         """
-        attributes = {
-            name: value for name, value in vars(module).items() if name not in MODULE_INTERNALS
-        }
+        attributes = own_attributes(module)
         self.add_instances(path, attributes, TRAINING_TYPES)
         for name, value in attributes.items():
             if isinstance(value, dict | list | tuple) and len(value) <= MAX_ENTRIES:
@@ -174,13 +170,7 @@ def is_plain_object(value: Any) -> bool:
 
 
 def is_script_object(value: Any) -> bool:
-    return has_attributes(value) and is_script_class(type(value))
-
-
-def is_script_class(kind: type) -> bool:
-    """Whether the class is defined in the job's own code, and not in a library."""
-    file = getattr(sys.modules.get(kind.__module__), "__file__", None)
-    return bool(file and short_name(file, Rank.world.script))
+    return has_attributes(value) and is_job_class(type(value))
 
 
 def has_attributes(value: Any) -> bool:

@@ -7,16 +7,15 @@ in it, such as a list of optimizers. A value is *plain* if it holds only numbers
 """
 
 import copy
-import sys
 from collections import deque
 from collections.abc import Container
 from typing import Any
 
 from torch import Tensor
 
+from convoy_worker.objects.kinds import JSON_TYPES, is_numpy
 from convoy_worker.ranks.originals import Originals
 from convoy_worker.ranks.state_parts import StateParts, items_of
-from convoy_worker.state.encoding import JSON_TYPES
 
 # The values of each container, by its path.
 Values = dict[str, dict[Any, Any]]
@@ -114,10 +113,8 @@ def is_unchanged(initial: Any, value: Any) -> bool:
 
 def is_data(value: Any) -> bool:
     """Whether `value` is saved. Anything else, such as a function, is treated as a constant."""
-    if isinstance(value, (*JSON_TYPES, Tensor, dict, list, tuple, set, deque)):
-        return True
-    numpy = sys.modules.get("numpy")
-    return numpy is not None and isinstance(value, numpy.ndarray)
+    is_builtin = isinstance(value, (*JSON_TYPES, Tensor, dict, list, tuple, set, deque))
+    return is_builtin or is_numpy(type(value), "ndarray")
 
 
 def is_plain(value: Any) -> bool:

@@ -5,9 +5,9 @@ new rank gets those from `setup()`, so it could not load any others.
 from operator import attrgetter
 from typing import Any
 
+from convoy_worker.objects.attributes import differences
 from convoy_worker.process.errors import Code, ScriptError, list_names
 from convoy_worker.ranks.members import Members
-from convoy_worker.script.attributes import differences
 from convoy_worker.state.format import cures_for_new_tensors
 from convoy_worker.state.quantizers import is_quantizer_statistic
 

@@ -12,19 +12,14 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor, nn
 
+from convoy_worker.objects.contents import attributes_of, slots_of
+from convoy_worker.objects.fingerprints import Fingerprint
+from convoy_worker.objects.kinds import JSON_TYPES, is_harmless, is_job_class
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.cures import ITERATOR_CURES, UNSAVED_ENTRY_CURES
 from convoy_worker.ranks.originals import CONTAINER_TYPES, look_up
 from convoy_worker.ranks.state import RankState
 from convoy_worker.ranks.state_parts import has_own_state, is_plain_object, items_of
-from convoy_worker.script.fingerprints import (
-    Fingerprint,
-    attributes_of,
-    is_harmless,
-    is_job_class,
-    slots_of,
-)
-from convoy_worker.state.encoding import JSON_TYPES
 from convoy_worker.state.optimizer_wrappers import is_optimizer
 from convoy_worker.tensors.packing import storage_address
 

@@ -5,7 +5,6 @@ such as the step and data shard. Random numbers therefore never depend on which 
 import contextlib
 import functools
 import hashlib
-import json
 import random
 import sys
 from collections.abc import Callable, Iterator
@@ -13,7 +12,8 @@ from typing import Any
 
 import torch
 
-from convoy_worker.script.attributes import Attributes, Snapshot
+from convoy_worker.objects.attributes import Attributes, Snapshot
+from convoy_worker.objects.generators import get_state, set_state, state_bytes
 
 try:
     import numpy.random as numpy_random
@@ -94,7 +94,7 @@ class Seeder:
             if generator and not isinstance(generator, random.SystemRandom)
         ]
         return {
-            name: hashlib.sha256(state_of(generator)).hexdigest() for name, generator in readable
+            name: hashlib.sha256(state_bytes(generator)).hexdigest() for name, generator in readable
         }
 
     @contextlib.contextmanager
@@ -130,27 +130,9 @@ def reset_cudnn_dropout() -> None:
     save_generator(torch.cuda.default_generators[0])()
 
 
-def state_of(generator: Any) -> bytes:
-    if isinstance(generator, torch.Generator):
-        return bytes(generator.get_state().tolist())
-    if hasattr(generator, "getstate"):
-        return json.dumps(generator.getstate()).encode()
-    if hasattr(generator, "get_state"):
-        state = generator.get_state(legacy=False)
-    else:
-        state = generator.bit_generator.state
-    return json.dumps(state, default=lambda array: array.tolist()).encode()
-
-
 def save_generator(generator: Any) -> Callable[[], None]:
     """Returns a function that takes the generator back to its present state."""
     if isinstance(generator, random.SystemRandom):
         # It reads from the operating system, and has no state.
         return lambda: None
-    if hasattr(generator, "bit_generator") and not hasattr(generator, "get_state"):
-        return functools.partial(
-            setattr, generator.bit_generator, "state", generator.bit_generator.state
-        )
-    if hasattr(generator, "getstate"):
-        return functools.partial(generator.setstate, generator.getstate())
-    return functools.partial(generator.set_state, generator.get_state())
+    return functools.partial(set_state, generator, get_state(generator))

@@ -11,10 +11,10 @@ import torch
 from torch import Tensor
 from torch.optim import Optimizer
 
+from convoy_worker.objects.kinds import JSON_TYPES
 from convoy_worker.process.errors import StateMismatch
 from convoy_worker.tensors.packing import DTYPE_NAMES, Tensors, from_text, host_bytes, to_text
 
-JSON_TYPES = (type(None), bool, int, float, str)
 ROOT = "state"
 JSON_NAME = f"{ROOT}.json"
 

@@ -11,8 +11,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
+from convoy_worker.objects.kinds import is_dense
 from convoy_worker.ranks.private_parts import LARGE_BYTES
-from convoy_worker.ranks.tracking.kinds import is_dense
 from convoy_worker.tensors.packing import Tensors, storage_address
 
 # Starts the names of the vectors of single numbers, which may be wall-clock times.

@@ -3,7 +3,6 @@ rank has them too, so a saved state refers to them by *path*, such as `model.hea
 """
 
 import re
-from collections import deque
 from collections.abc import Collection, Iterable, Sized
 from itertools import chain
 from operator import is_
@@ -11,10 +10,11 @@ from typing import Any, NamedTuple
 
 from torch import Tensor, nn
 
-from convoy_worker.ranks.tracking import kinds
-from convoy_worker.ranks.tracking.kinds import Contents, Kind, kind_of
-from convoy_worker.script.attributes import MODULE_INTERNALS
-from convoy_worker.script.fingerprints import MAX_ENTRIES, Fingerprint, slots_of
+from convoy_worker.objects import kinds
+from convoy_worker.objects.contents import Contents, read, slots_of
+from convoy_worker.objects.fingerprints import MAX_ENTRIES, Fingerprint
+from convoy_worker.objects.kinds import Kind, kind_of
+from convoy_worker.objects.walk import MAX_ITEMS, MODULE_INTERNALS, Children, Walk, references
 
 # The holders that are compared at once. Only a chunk that differs is compared one by one.
 CHUNK_LENGTH = 64
@@ -69,17 +69,13 @@ class Node:
         self.path = path
         self.holder = holder
         self.cls: type = type(holder)
-        self.initial: Contents = kinds.read(holder)
+        self.initial: Contents = read(holder)
         self.watch = Watch([holder])
         # The attributes that are neither saved nor restored.
         self.ignored: set[str] = set()
 
     def ignores(self, attribute: str) -> bool:
         return attribute in self.ignored or attribute.startswith(COMPILER_MARKS)
-
-    def can_be_watched(self) -> bool:
-        """A `Watch` sees neither slots nor the content of a cell."""
-        return not slots_of(self.cls) and self.cls.__name__ != "cell"
 
 
 class Scope(NamedTuple):
@@ -101,9 +97,10 @@ class Baseline:
         # The path of each original, by its id.
         self.paths: dict[int, str] = {}
         self.nodes: dict[str, Node] = {}
-        # The tensors and NumPy arrays, and for each the paths of the nodes that refer to it.
+        # The path of each node, by the id of the object whose contents it has.
+        self.node_paths: dict[int, str] = {}
+        # The tensors and NumPy arrays.
         self.arrays: dict[str, Any] = {}
-        self.holders: dict[str, list[str]] = {}
         self.generators: dict[str, Any] = {}
         # The objects that can't be saved, and therefore must not change.
         self.opaque: dict[str, Any] = {}
@@ -117,12 +114,19 @@ class Baseline:
         roots = {path: root for path, root in scope.roots.items() if self.add_name(path, root)}
         for path, constant in scope.constants.items():
             self.add_name(path, constant)
+        walk = Walk(self.visit)
         for path, root in roots.items():
-            self.search(path, root)
+            kind = Kind.HOLDER if kinds.native_base(type(root)) else kind_of(root)
+            for found_path, value in walk.run(self.enter(path, root, kind), id(root)):
+                # A class that was defined inside a function can't be found by its name.
+                self.add_name(f"{found_path}.__class__", type(value))
+        # For each array, the paths of the nodes that refer to it.
+        self.holders = {path: self.nodes_above(walk, array) for path, array in self.arrays.items()}
         for path, value in scope.shared.items():
             self.add_name(f"shared {path}", value)
-        self.unwatched = [node for node in self.nodes.values() if not node.can_be_watched()]
-        watched = [node for node in self.nodes.values() if node.can_be_watched()]
+        # A `Watch` sees no slots.
+        self.unwatched = [node for node in self.nodes.values() if slots_of(node.cls)]
+        watched = [node for node in self.nodes.values() if not slots_of(node.cls)]
         self.chunks: list[tuple[Watch, list[Node]]] = []
         for start in range(0, len(watched), CHUNK_LENGTH):
             chunk = watched[start : start + CHUNK_LENGTH]
@@ -138,42 +142,34 @@ class Baseline:
         self.paths[id(value)] = path
         return True
 
-    def search(self, path: str, root: Any) -> None:
-        # Each entry has a path, the object there, and the path of the node that refers to it.
-        is_holder = kinds.native_base(type(root))
-        queue = deque(self.visit(path, root, Kind.HOLDER if is_holder else kind_of(root), path))
-        while queue:
-            path, value, holder = queue.popleft()
-            kind = kind_of(value)
-            # A class that was defined inside a function can't be found by its name.
-            self.add_name(f"{path}.__class__", type(value))
-            if kind is Kind.COMPOSITE:
-                queue.extend(self.visit(path, value, kind, holder))
-            elif self.add_name(path, value) and id(value) not in self.shared_ids:
-                queue.extend(self.visit(self.paths[id(value)], value, kind, holder))
-            if kind in (Kind.ARRAY, Kind.OPAQUE, Kind.GENERATOR):
-                self.add_reference(self.paths[id(value)], kind, holder)
+    def nodes_above(self, walk: Walk, array: Any) -> list[str]:
+        ancestors = walk.ancestors([id(array)], lambda key: key not in self.node_paths)
+        return [self.node_paths[key] for key in ancestors if key in self.node_paths]
 
-    def add_reference(self, path: str, kind: Kind, holder: str) -> None:
-        """This also covers the constants that the search reaches."""
-        if path in self.arrays:
-            self.holders[path].append(holder)
-        elif kind is Kind.GENERATOR:
-            self.generators[path] = self.objects[path]
-        else:
-            self.add_opaque(path, self.objects[path])
+    def visit(self, path: str, value: Any) -> Children:
+        kind = kind_of(value)
+        if kind is Kind.COMPOSITE:
+            return self.enter(path, value, kind)
+        is_new = self.add_name(path, value) and id(value) not in self.shared_ids
+        path = self.paths[id(value)]
+        children = self.enter(path, value, kind) if is_new else []
+        if kind is Kind.GENERATOR:
+            self.generators[path] = value
+        elif kind in (Kind.ARRAY, Kind.OPAQUE) and path not in self.arrays:
+            self.add_opaque(path, value)
+        return children
 
-    def visit(self, path: str, value: Any, kind: Kind, holder: str) -> list[tuple[str, Any, str]]:
-        """Records a new original, and returns the entries for the objects that it refers to."""
+    def enter(self, path: str, value: Any, kind: Kind) -> Children:
+        """Records an original whose contents are saved, and returns the objects to visit next."""
         if kind is Kind.HOLDER:
             self.add_node(path, value)
-            holder = path
+            self.node_paths[id(value)] = path
         elif kind is Kind.ARRAY and not is_data(value, self.member_sizes, MAX_ARRAY_BYTES):
             self.arrays[path] = value
-            self.holders[path] = []
             if isinstance(value, nn.Parameter):
-                return self.visit(f"{path}.__dict__", TensorAttributes(value), Kind.HOLDER, holder)
-        children = kinds.children_of(value, kind)
+                self.node_paths[id(value)] = f"{path}.__dict__"
+                return self.enter(f"{path}.__dict__", TensorAttributes(value), Kind.HOLDER)
+        children = references(path, value, kind)
         if issubclass(type(value), set | frozenset):
             # Its order differs between ranks, so it can't give paths to its members. Those that get
             # no path elsewhere must not change.
@@ -181,11 +177,8 @@ class Baseline:
             if members:
                 self.add_opaque(f"{path}[...]", members)
             return []
-        entries = []
-        for suffix, child in children:
-            if path + suffix not in self.ignored:
-                entries.append((SUBMODULE.sub(r".\1", path + suffix), child, holder))
-        return entries
+        followed = [child for child in children if child[0] not in self.ignored]
+        return [(SUBMODULE.sub(r".\1", child_path), child) for child_path, child in followed]
 
     def add_node(self, path: str, holder: Any) -> None:
         node = self.nodes[path] = Node(path, holder)
@@ -198,7 +191,7 @@ class Baseline:
                 self.hook_dicts.add(id(hooks))
                 for key in hooks:
                     self.hook_numbers.setdefault(key, len(self.hook_numbers))
-        if node.initial.items and len(holder) > kinds.MAX_ITEMS:
+        if node.initial.items and len(holder) > MAX_ITEMS:
             # The items get no paths, so notice at least if the first of them change.
             self.add_opaque(f"{path}[...]", tuple(node.initial.items[:MAX_ENTRIES]))
 
@@ -242,22 +235,3 @@ def is_default_internal(name: str, value: Any) -> bool:
     """Whether a new `nn.Module` has this attribute with an equal value."""
     is_empty = value is None or (isinstance(value, dict | set) and not value)
     return is_empty and name in MODULE_INTERNALS
-
-
-def is_same(initial: Any, value: Any) -> bool:
-    """Whether both are the same original, or equal values, which a restore can't tell apart."""
-    if initial is value:
-        return True
-    if type(initial) is not type(value):
-        return False
-    kind = kinds.kind_of_class(type(value))
-    if kind is Kind.COMPOSITE and not isinstance(value, frozenset):
-        return are_same(kinds.parts_of(initial), kinds.parts_of(value))
-    # Unlike `==`, this finds NaN equal to itself, and tells 0.0 from -0.0.
-    if isinstance(value, float):
-        return repr(initial) == repr(value)
-    return kind in (Kind.VALUE, Kind.COMPOSITE) and bool(initial == value)
-
-
-def are_same(initial: list[Any], values: list[Any]) -> bool:
-    return len(initial) == len(values) and all(map(is_same, initial, values))

@@ -14,12 +14,13 @@ import torch
 from torch import Tensor, nn
 from torch.utils.hooks import RemovableHandle
 
+from convoy_worker.objects.contents import Contents, compose, new_holder, write
+from convoy_worker.objects.generators import set_state
+from convoy_worker.objects.kinds import COMPOSITE_TYPES, is_metric
 from convoy_worker.process.errors import StateMismatch
-from convoy_worker.ranks.tracking import kinds, names
+from convoy_worker.ranks.tracking import names
 from convoy_worker.ranks.tracking.arrays import read_array
 from convoy_worker.ranks.tracking.baseline import Baseline
-from convoy_worker.ranks.tracking.encoding import is_metric
-from convoy_worker.ranks.tracking.kinds import Contents
 from convoy_worker.tensors.packing import Tensors
 
 VALUE_BUILDERS: dict[str, Callable[..., Any]] = {
@@ -89,16 +90,16 @@ class ObjectDecoder:
 
     def decode_composite(self, cls: Any, parts: list[Any]) -> Any:
         decoded = list(map(self.decode, parts))
-        return kinds.compose(require_class(self.decode(cls), kinds.COMPOSITE_TYPES), decoded)
+        return compose(require_class(self.decode(cls), COMPOSITE_TYPES), decoded)
 
     def decode_holder(
         self, cls: Any, max_length: int | None, attributes: dict[str, Any], items: list[Any]
     ) -> Any:
-        holder = self.add(kinds.new_holder(self.decode(cls), max_length))
+        holder = self.add(new_holder(self.decode(cls), max_length))
         decoded = vars(nn.Module()) if isinstance(holder, nn.Module) else {}
         decoded |= self.decode_attributes(attributes)
-        kinds.write(holder, Contents(decoded, list(map(self.decode, items))))
-        if isinstance(holder, nn.Module) and is_metric(holder):
+        write(holder, Contents(decoded, list(map(self.decode, items))))
+        if is_metric(type(holder)):
             holder.__setstate__({})
         return holder
 
@@ -138,20 +139,17 @@ class ObjectDecoder:
         generator: Any
         if form == "random":
             generator = random.Random()
-            generator.setstate(self.decode(state))
+            decoded = self.decode(state)
         elif form in ("RandomState", "Generator"):
             numpy_random = importlib.import_module("numpy.random")
             decoded = self.decode(state)
             bits_class = getattr(numpy_random, decoded["bit_generator"])
             bits = require_class(bits_class, numpy_random.BitGenerator)()
             generator = getattr(numpy_random, form)(bits)
-            if form == "RandomState":
-                generator.set_state(decoded)
-            else:
-                bits.state = decoded
         else:
             generator = torch.Generator(form)
-            generator.set_state(read_array(state, self.tensors))
+            decoded = read_array(state, self.tensors)
+        set_state(generator, decoded)
         return self.add(generator)
 
     def decode_closure(

@@ -12,7 +12,6 @@ import datetime
 import enum
 import json
 import random
-import sys
 import types
 from pathlib import PurePath
 from typing import Any
@@ -21,7 +20,11 @@ import torch
 from torch import Tensor, nn
 from torch.utils.hooks import RemovableHandle
 
-from convoy_worker.ranks.tracking import kinds, names
+from convoy_worker.objects import kinds
+from convoy_worker.objects.contents import attributes_of, max_length_of, parts_of, read
+from convoy_worker.objects.generators import get_state
+from convoy_worker.objects.kinds import JSON_TYPES, Kind, is_metric, is_numpy
+from convoy_worker.ranks.tracking import names
 from convoy_worker.ranks.tracking.arrays import ArrayWriter, MemoryOwners, has_same_layout
 from convoy_worker.ranks.tracking.baseline import (
     COMPILER_MARKS,
@@ -29,9 +32,6 @@ from convoy_worker.ranks.tracking.baseline import (
     hook_dicts_of,
     is_default_internal,
 )
-from convoy_worker.ranks.tracking.kinds import Kind
-from convoy_worker.script.fingerprints import is_numpy
-from convoy_worker.state.encoding import JSON_TYPES
 
 # A metric of torchmetrics creates these attributes again in `__setstate__`.
 METRIC_WRAPPERS = ("update", "compute", "_update_signature")
@@ -83,7 +83,7 @@ class ObjectEncoder:
             case Kind.VALUE:
                 return self.encode_value(value)
             case Kind.COMPOSITE:
-                parts = self.encode_items(value, kinds.parts_of(value))
+                parts = self.encode_items(value, parts_of(value))
                 return ["composite", self.encode(type(value)), parts]
             case Kind.HOLDER:
                 return self.encode_holder(value)
@@ -131,10 +131,10 @@ class ObjectEncoder:
     def encode_holder(self, holder: Any) -> list[Any]:
         cls = self.encode(type(holder))
         self.add_number(holder)
-        attributes, items = kinds.read(holder)
+        attributes, items = read(holder)
         if isinstance(holder, nn.Module):
             self.new_hook_dicts.update(map(id, hook_dicts_of(holder)))
-            omitted = METRIC_WRAPPERS if is_metric(holder) else ()
+            omitted = METRIC_WRAPPERS if is_metric(type(holder)) else ()
             attributes = {
                 name: value
                 for name, value in attributes.items()
@@ -146,7 +146,7 @@ class ObjectEncoder:
         return [
             "holder",
             cls,
-            kinds.max_length_of(holder),
+            max_length_of(holder),
             encoded,
             self.encode_items(holder, items),
         ]
@@ -210,14 +210,14 @@ class ObjectEncoder:
         return ["stored", self.arrays.add(tensor)]
 
     def encode_generator(self, generator: Any) -> list[Any]:
+        state = get_state(generator)
         if isinstance(generator, torch.Generator):
-            form = [generator.device.type, self.arrays.add(generator.get_state())]
+            form = [generator.device.type, self.arrays.add(state)]
         elif isinstance(generator, random.Random):
-            form = ["random", self.encode(generator.getstate())]
-        elif hasattr(generator, "get_state"):
-            form = ["RandomState", self.encode(generator.get_state(legacy=False))]
+            form = ["random", self.encode(state)]
         else:
-            form = ["Generator", self.encode(generator.bit_generator.state)]
+            name = "RandomState" if hasattr(generator, "get_state") else "Generator"
+            form = [name, self.encode(state)]
         self.add_number(generator)
         return ["generator", *form]
 
@@ -241,10 +241,6 @@ class ObjectEncoder:
                 new_cells.append(cell)
         self.add_number(function)
         keywords = tuple((function.__kwdefaults__ or {}).items())
-        contents = [tuple(kinds.read(cell).attributes.values()) for cell in new_cells]
+        contents = [tuple(attributes_of(cell).values()) for cell in new_cells]
         rest = (function.__defaults__, keywords, tuple(vars(function).items()), tuple(contents))
         return ["closure", module, *location, cells, self.encode(rest)]
-
-
-def is_metric(module: nn.Module) -> bool:
-    return isinstance(module, getattr(sys.modules.get("torchmetrics"), "Metric", ()))

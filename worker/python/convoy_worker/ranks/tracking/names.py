@@ -19,8 +19,7 @@ import weakref
 from pathlib import Path
 from typing import Any
 
-from convoy_worker.ranks.tracking.kinds import TRAINER_PACKAGES
-from convoy_worker.script.fingerprints import is_job_file
+from convoy_worker.objects.kinds import TRAINER_PACKAGES, is_job_file
 
 # A step may get objects from these even if the job does not import them.
 LIBRARIES = (

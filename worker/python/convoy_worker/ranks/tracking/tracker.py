@@ -16,16 +16,24 @@ from typing import Any, NamedTuple
 import torch
 from torch import Tensor, nn
 
+from convoy_worker.objects import kinds
+from convoy_worker.objects.contents import (
+    Contents,
+    has_same_items,
+    is_same,
+    leaves_of,
+    read,
+    write,
+)
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.originals import fill_tensor
 from convoy_worker.ranks.private_parts import LARGE_BYTES
 from convoy_worker.ranks.state_parts import has_own_state
-from convoy_worker.ranks.tracking import kinds, names
+from convoy_worker.ranks.tracking import names
 from convoy_worker.ranks.tracking.arrays import MemoryOwners, read_array
-from convoy_worker.ranks.tracking.baseline import Baseline, Node, Scope, are_same, is_same
+from convoy_worker.ranks.tracking.baseline import Baseline, Node, Scope
 from convoy_worker.ranks.tracking.decoding import ObjectDecoder, require
 from convoy_worker.ranks.tracking.encoding import ObjectEncoder, Unstorable
-from convoy_worker.ranks.tracking.kinds import Contents
 
 # The tracker's key in the private part of a state.
 TRACKED = "tracked"
@@ -168,7 +176,7 @@ class Tracker:
                 f"a step changes the class of {node.path}, which can't be saved",
                 "register each parametrization before training, and never remove it",
             )
-        attributes, items = kinds.read(node.holder)
+        attributes, items = read(node.holder)
         initial = node.initial.attributes
         changed = {}
         for name in sorted(filterfalse(node.ignores, attributes)):
@@ -180,11 +188,7 @@ class Tracker:
             else:
                 changed[name] = self.encode(encoder, value, f"{node.path}.{name}")
         removed = sorted(filterfalse(node.ignores, initial.keys() - attributes.keys()))
-        if isinstance(node.holder, set):
-            has_same_items = set(items) == set(node.initial.items)
-        else:
-            has_same_items = are_same(node.initial.items, items)
-        if has_same_items:
+        if has_same_items(node.holder, node.initial.items, items):
             return [changed, removed, None] if changed or removed else None
         try:
             return [changed, removed, encoder.encode_items(node.holder, items)]
@@ -209,8 +213,8 @@ class Tracker:
         # The ids of the objects that the changed nodes refer to now.
         still_held: set[int] = set()
         for path in self.array_holders.intersection(changes):
-            attributes, items = kinds.read(self.baseline.nodes[path].holder)
-            still_held.update(map(id, kinds.leaves_of((*attributes.values(), *items))))
+            attributes, items = read(self.baseline.nodes[path].holder)
+            still_held.update(map(id, leaves_of((*attributes.values(), *items))))
         described = {}
         for path, array in self.baseline.arrays.items():
             if id(array) in encoder.member_ids:
@@ -302,11 +306,11 @@ class Tracker:
         contents.update(assignments)
         for node, (attributes, items) in contents.items():
             restored = {name: attributes[name] for name in attributes if not node.ignores(name)}
-            for name, value in kinds.read(node.holder).attributes.items():
+            for name, value in read(node.holder).attributes.items():
                 is_unsaved = attributes.get(name) is node.initial.attributes.get(name)
                 if node.ignores(name) or (is_unsaved and self.is_new_log(value)):
                     restored[name] = value
-            kinds.write(node.holder, Contents(restored, items))
+            write(node.holder, Contents(restored, items))
 
 
 @kinds.cached_by_class

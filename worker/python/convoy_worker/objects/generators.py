@@ -1,0 +1,34 @@
+"""Reads and sets the states of the random generators of torch, `random` and NumPy. The modules
+`random` and `numpy.random` stand for their global generators.
+"""
+
+import json
+from typing import Any
+
+import torch
+
+
+def get_state(generator: Any) -> Any:
+    if isinstance(generator, torch.Generator):
+        return generator.get_state()
+    if hasattr(generator, "getstate"):
+        return generator.getstate()
+    if hasattr(generator, "get_state"):
+        return generator.get_state(legacy=False)
+    return generator.bit_generator.state
+
+
+def set_state(generator: Any, state: Any) -> None:
+    if hasattr(generator, "setstate"):
+        generator.setstate(state)
+    elif hasattr(generator, "set_state"):
+        generator.set_state(state)
+    else:
+        generator.bit_generator.state = state
+
+
+def state_bytes(generator: Any) -> bytes:
+    state = get_state(generator)
+    if isinstance(state, torch.Tensor):
+        return bytes(state.tolist())
+    return json.dumps(state, default=lambda array: array.tolist()).encode()
