@@ -75,14 +75,16 @@ class Peers:
         """
         # Two sums over zeroed buffers, in which each rank fills only its own part: first the
         # lengths, then the contents.
-        lengths = torch.zeros(len(self.ranks), count, dtype=torch.int64, device="cpu")
+        own_lengths = [0] * (len(self.ranks) * count)
         for rank, vectors in parts.items():
-            own_lengths = [len(vector) for vector in vectors]
-            lengths[self.ranks.index(rank)] = torch.tensor(own_lengths, device="cpu")
-        self.reduce(lengths.view(-1))
-        words = torch.zeros(int(lengths.sum()), dtype=torch.int64, device=self.device)
+            start = self.ranks.index(rank) * count
+            own_lengths[start : start + count] = map(Tensor.numel, vectors)
+        reduced = torch.tensor(own_lengths, dtype=torch.int64, device="cpu")
+        self.reduce(reduced)
+        lengths = reduced.tolist()
+        words = torch.zeros(sum(lengths), dtype=torch.int64, device=self.device)
         # The pieces are views of `words`: they fill it, and hold the result once it is reduced.
-        pieces = words.split(lengths.view(-1).tolist())
+        pieces = words.split_with_sizes(lengths)
         gathered = {
             rank: list(pieces[row * count : (row + 1) * count])
             for row, rank in enumerate(self.ranks)

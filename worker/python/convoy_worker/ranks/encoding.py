@@ -19,7 +19,7 @@ from convoy_worker.state.encoding import Decoder, Encoder
 
 
 class RankEncoder(Encoder):
-    def encode(self, value: Any, path: str) -> Any:
+    def encode_object(self, value: Any, path: str) -> list[Any]:
         if isinstance(value, torch.device):
             return ["device", str(value)]
         kind = type(value)
@@ -32,7 +32,7 @@ class RankEncoder(Encoder):
             and find_class(kind.__module__, kind.__name__) is kind
         ):
             return ["instance", kind.__module__, kind.__name__, self.encode(vars(value), path)]
-        return super().encode(value, path)
+        return super().encode_object(value, path)
 
 
 class RankDecoder(Decoder):

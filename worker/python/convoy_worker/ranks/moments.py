@@ -9,9 +9,9 @@ from typing import Any, NamedTuple
 
 from torch import Tensor
 
-from convoy_worker.state.encoding import JSON_NAME, ROOT, Encoder
+from convoy_worker.state.encoding import ROOT, Encoder
 from convoy_worker.tensors.copying import layout_of
-from convoy_worker.tensors.packing import DTYPE_NAMES, from_text, to_text
+from convoy_worker.tensors.packing import DTYPE_NAMES
 
 # Stands in for the JSON of an optimizer's moments. No state contains this string.
 PLACEHOLDER = uuid.uuid4().hex
@@ -37,10 +37,12 @@ class SharedEncoder(Encoder):
         # The text for each placeholder, in order.
         self.insertions: list[str] = []
         super().__init__(states)
-        text, *pieces = to_text(self.tensors[JSON_NAME]).split(json.dumps(PLACEHOLDER))
+
+    def to_json(self, value: Any) -> str:
+        text, *pieces = super().to_json(value).split(f'"{PLACEHOLDER}"')
         for insertion, piece in zip(self.insertions, pieces, strict=True):
             text += insertion + piece
-        self.tensors[JSON_NAME] = from_text(text)
+        return text
 
     def encode(self, value: Any, path: str) -> Any:
         # A parameter group lists the index of each of its weights.

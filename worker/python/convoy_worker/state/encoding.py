@@ -37,19 +37,18 @@ class Encoder:
         # receiver substitutes its own object from the same path.
         self.objects: dict[str, Any] = {}
         self.path_uses: Counter[str] = Counter()
-        self.tensors[JSON_NAME] = from_text(json.dumps(self.encode(value, ROOT)))
+        self.tensors[JSON_NAME] = from_text(self.to_json(value))
+
+    def to_json(self, value: Any) -> str:
+        return json.dumps(self.encode(value, ROOT), check_circular=False)
 
     def encode(self, value: Any, path: str) -> Any:
         if type(value) in JSON_TYPES:
             return value
+        if isinstance(value, dict):
+            return self.encode_dict(value, path)
         if isinstance(value, Tensor):
             return self.encode_tensor(value, path)
-        if isinstance(value, dict):
-            items = [
-                [self.encode(key, path), self.encode(item, f"{path}.{key}")]
-                for key, item in value.items()
-            ]
-            return ["counter" if isinstance(value, Counter) else "dict", items]
         for kind in (list, tuple, set, deque):
             if isinstance(value, kind):
                 # Sort a set, since its order may differ between processes.
@@ -61,6 +60,19 @@ class Encoder:
         numpy = sys.modules.get("numpy")
         if numpy and isinstance(value, numpy.ndarray | numpy.generic) and not value.dtype.hasobject:
             return ["numpy", value.tobytes().hex(), value.dtype.str, value.shape]
+        return self.encode_object(value, path)
+
+    def encode_dict(self, value: dict[Any, Any], path: str) -> list[Any]:
+        items = []
+        for key, item in value.items():
+            # Most entries are such, and a script with ranks encodes hundreds in every step.
+            if type(key) is str and type(item) in JSON_TYPES:
+                items.append([key, item])
+            else:
+                items.append([self.encode(key, path), self.encode(item, f"{path}.{key}")])
+        return ["counter" if isinstance(value, Counter) else "dict", items]
+
+    def encode_object(self, value: Any, path: str) -> list[Any]:
         self.objects[unique_path(path, self.path_uses)] = value
         # An object may have a state of its own, like the scheduler inside a warm-up scheduler.
         state = None

@@ -3,7 +3,7 @@ rank has them too, so a saved state refers to them by *path*, such as `model.hea
 """
 
 import re
-from collections.abc import Collection, Iterable, Sized
+from collections.abc import Collection, Iterable, Iterator, Sized
 from itertools import chain
 from operator import is_
 from typing import Any, NamedTuple
@@ -38,28 +38,33 @@ class Watch:
     """Finds out, without a loop in Python, whether holders still refer to the same objects."""
 
     def __init__(self, holders: list[Any]) -> None:
-        self.holders = holders
-        self.with_dict = [holder for holder in holders if type(holder).__dictoffset__]
-        # These follow the changes of the holders.
-        self.views: list[Any] = []
-        for holder in self.with_dict:
-            self.views += [dict.keys(vars(holder)), dict.values(vars(holder))]
-        for holder in holders:
-            base = kinds.native_base(type(holder))
-            if issubclass(base, dict):
-                self.views += [base.keys(holder), base.values(holder)]
-            elif hasattr(base, "__iter__"):
-                self.views.append(holder)
-        self.lengths = list(map(len, self.views))
+        # Only these can get another class or another `__dict__`.
+        self.instances = [holder for holder in holders if type(holder) not in kinds.NATIVE_BASES]
+        self.with_dict = [holder for holder in self.instances if type(holder).__dictoffset__]
+        views = list(chain.from_iterable(map(views_of, holders)))
+        # Most are a module's empty dicts of hooks, of which only the length can change.
+        self.sized = [group[0] for group in views]
+        self.filled = [view for group in views for view in group if view]
+        self.lengths = list(map(len, self.sized))
         self.objects = list(self.current_objects())
 
     def current_objects(self) -> Iterable[Any]:
-        filled = filter(None, self.views)
-        return chain(map(type, self.holders), map(vars, self.with_dict), *filled)
+        return chain(map(type, self.instances), map(vars, self.with_dict), *self.filled)
 
     def is_unchanged(self) -> bool:
-        has_same_lengths = list(map(len, self.views)) == self.lengths
+        has_same_lengths = list(map(len, self.sized)) == self.lengths
         return has_same_lengths and all(map(is_, self.current_objects(), self.objects))
+
+
+def views_of(holder: Any) -> Iterator[list[Any]]:
+    """Collections that follow the changes of `holder`, in groups of equal length."""
+    if type(holder).__dictoffset__:
+        yield [dict.keys(vars(holder)), dict.values(vars(holder))]
+    base = kinds.native_base(type(holder))
+    if issubclass(base, dict):
+        yield [base.keys(holder), base.values(holder)]
+    elif hasattr(base, "__iter__"):
+        yield [holder]
 
 
 class Node:
