@@ -40,10 +40,11 @@ class Fingerprint:
         self.positions: list[object] = []
         # Everything else that can change.
         self.contents: list[object] = []
+        walk = Walk(lambda _, found: watched(self.visit(found)))
         # This keeps the objects alive, so that a later fingerprint can't reuse their ids.
-        self.walk = Walk(lambda _, found: watched(self.visit(found)))
-        for _, found in self.walk.run(watched([value]), limit=MAX_VALUES):
-            if id(found) not in self.walk.objects:
+        self.objects = walk.objects
+        for _, found in walk.run(watched([value]), limit=MAX_VALUES):
+            if kinds.is_value_class(type(found)):
                 self.contents.append(found)
 
     def visit(self, value: Any) -> Iterable[Any]:

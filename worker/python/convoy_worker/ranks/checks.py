@@ -12,7 +12,6 @@ part (the rest).
 """
 
 import contextlib
-import re
 from collections import Counter
 from typing import Any
 
@@ -49,7 +48,6 @@ PAIR = (0, 1)
 TRAINER_NUMBERS = (f"{ROOT}.{TRACKED}.tensors.{SCALARS}", f"{ROOT}.objects.")
 # Each check of drift rebuilds rank 0. One is too few, since its step may set the attribute anew.
 DRIFT_CHECKS_PER_EPOCH = 2
-MODEL_ATTRIBUTE = re.compile(r"model\.(\w+)")
 
 
 class RankChecks(Checks):
@@ -81,9 +79,6 @@ class RankChecks(Checks):
         self.first_checked_epochs: dict[str, int] = {}
         # How often each has passed it, by its name and the epoch.
         self.passed_checks: Counter[tuple[str, int]] = Counter()
-        # The saved attributes of a LightningModule or a callback may include timestamps, so in that
-        # case probes ignore the plain values in a rank's state.
-        self.may_store_times = self.is_trainer
         if self.is_trainer:
             # The first `setup()` may have added some.
             self.attributes.skipped_ids.update(map(id, replica.script.ignored_objects))
@@ -125,8 +120,8 @@ class RankChecks(Checks):
 
     def state_digests(self) -> Snapshot:
         tensors = self.replica.state_tensors("")
-        if self.may_store_times:
-            # Leave out the packed private parts, which include the plain values.
+        if self.is_trainer:
+            # Leave out the packed private parts, whose plain values may include timestamps.
             tensors = {
                 name: tensor for name, tensor in tensors.items() if not name.startswith(RANK_PREFIX)
             }
@@ -175,7 +170,7 @@ class RankChecks(Checks):
             self.rank_replica.compute(works, step, peers)
             for work, trace in zip(works, traces, strict=True):
                 captured = work.local.state.capture()
-                if self.may_store_times:
+                if self.is_trainer:
                     for name in list(filter(self.may_hold_times, captured.private)):
                         del captured.private[name]
                 trace.extend(self.replica.digest(part.values()) for part in captured)
