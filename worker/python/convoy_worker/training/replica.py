@@ -29,12 +29,12 @@ from convoy_worker.data.read_ahead import ReadAhead
 from convoy_worker.data.sample_check import Rules, SampleCheck
 from convoy_worker.data.sampler import Sampler
 from convoy_worker.data.trial_loaders import TrialLoaders
+from convoy_worker.objects.attributes import Attributes
 from convoy_worker.process import versions
 from convoy_worker.process.errors import Code, ScriptError, explaining_memory
 from convoy_worker.process.lifecycle import importing_torch
 from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import WarningLog
-from convoy_worker.objects.attributes import Attributes
 from convoy_worker.script.original_loop import refuse_other_batches
 from convoy_worker.script.refusals import Refusals
 from convoy_worker.script.script import Adapt, Script

@@ -13,8 +13,8 @@ from convoy_worker.frameworks.hugging_face.hooks import running_callbacks
 from convoy_worker.frameworks.hugging_face.loop import Loop
 from convoy_worker.frameworks.hugging_face.recipe import Schedule
 from convoy_worker.frameworks.hugging_face.trainer_state import copier_for, state_of
-from convoy_worker.patches import replacing
 from convoy_worker.objects.attributes import Attributes
+from convoy_worker.patches import replacing
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.script.takeover import TrainerCall

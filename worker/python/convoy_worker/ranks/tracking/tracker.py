@@ -17,14 +17,7 @@ import torch
 from torch import Tensor, nn
 
 from convoy_worker.objects import kinds
-from convoy_worker.objects.contents import (
-    Contents,
-    has_same_items,
-    is_same,
-    leaves_of,
-    read,
-    write,
-)
+from convoy_worker.objects.contents import Contents, has_same_items, is_same, leaves_of, read, write
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.ranks.originals import fill_tensor
 from convoy_worker.ranks.private_parts import LARGE_BYTES
