@@ -535,7 +535,8 @@ class Callback(Hook):
 
 
 def test_loader_that_reads_the_rank_during_the_import_gets_no_warning(project):
-    write(project, "next(iter(torch.utils.data.DataLoader(points)))", "Callback = Hook")
+    code = "next(iter(torch.utils.data.DataLoader(points, shuffle=True)))"
+    write(project, code, "Callback = Hook")
     assert Group(project).findings() == ""
 
 
