@@ -71,10 +71,11 @@ const IMITATED_LIGHTNING: StoredScript = StoredScript {
     ..LIGHTNING_LOSS
 };
 
-/// As [`IMITATED_LIGHTNING`].
+/// As [`IMITATED_LIGHTNING`]. The real Trainer divides its loss by the tokens of both shards.
 const IMITATED_HUGGING_FACE: StoredScript = StoredScript {
     release: Release("ef832ff"),
     name: "hugging-face",
+    curves: &["learning_rate"],
     paused_step: 12,
     ..HUGGING_FACE_LOSS
 };
