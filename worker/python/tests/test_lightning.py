@@ -51,6 +51,17 @@ if __name__ == '__main__':
     assert not Path("outputs").exists()
 
 
+@pytest.mark.parametrize("devices", [1, 4])
+def test_long_order_and_durations_in_the_logs_of_several_ranks_pass_the_check(project, devices):
+    main = f"""
+import time
+def on_train_batch_end(self, *_):
+    self.log("seconds", time.perf_counter(), on_epoch=True, sync_dist=True)
+Module.on_train_batch_end = on_train_batch_end
+pl.Trainer(max_epochs=4, devices={devices}, logger=False).fit(Module())"""
+    assert project.write("lightning_hooks.py", main).set(python={"main": True}).validate()["metrics"]
+
+
 def test_long_compiled_module_with_a_batch_sampler_keeps_its_global_batch(project):
     script = read_script("lightning_main.py")
     for old, new in [

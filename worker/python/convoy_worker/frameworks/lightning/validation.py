@@ -1,6 +1,7 @@
 """Runs the Trainer's validation loop on a rank, and reads the metrics that it leaves."""
 
 import contextlib
+import json
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -10,6 +11,7 @@ from torch import Tensor
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning.names import metric_name
 from convoy_worker.frameworks.lightning.state import find_metrics, forget_validation
+from convoy_worker.frameworks.lightning.strategy import exchanging_logs
 from convoy_worker.patches import replacing
 from convoy_worker.script.script import Script
 
@@ -183,6 +185,14 @@ def averaging_final_results(trainer: Any) -> contextlib.AbstractContextManager[N
 
 def gather_numbers(own: dict[Any, float]) -> dict[Any, list[float]]:
     """For each key of this rank, the numbers of all ranks that have it."""
-    by_rank: list[Any] = [None] * Rank.world.size
-    dist.all_gather_object(by_rank, own)
+    # The size of a pickle would depend on which keys are one object, which a restore changes.
+    keys = sorted(own)
+    message = (json.dumps(keys), [own[key] for key in keys])
+    messages: list[Any] = [None] * Rank.world.size
+    with exchanging_logs():
+        dist.all_gather_object(messages, message)
+    by_rank = []
+    for text, numbers in messages:
+        rank_keys = [tuple(key) if isinstance(key, list) else key for key in json.loads(text)]
+        by_rank.append(dict(zip(rank_keys, numbers, strict=True)))
     return {key: [numbers[key] for numbers in by_rank if key in numbers] for key in own}
