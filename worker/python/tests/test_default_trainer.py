@@ -3,6 +3,7 @@
 import json
 
 import pytest
+import torch
 from convoy_worker import interface
 from convoy_worker.process.errors import ScriptError
 from support.groups import Group, ScriptFailed
@@ -36,21 +37,21 @@ def test_spec_without_ranks_runs_all_hooks_and_validates_all_samples(project):
     hook = "Module.on_validation_epoch_end = lambda self: self.log('offset', self.offset)"
     report = write(project, code, hook).set(python={"clip_norm": 0.5}).validate()
     assert (report["metrics"], report.get("refusal")) == (["loss", "offset"], None)
-    assert (report["train_samples"], report["test_samples"]) == (20, 7)
+    assert (report["train_samples"], report["validation_samples"]) == (20, 7)
 
 
 def test_long_own_functions_supply_the_module_its_data_and_its_metrics(project):
     write(project, OWN_FUNCTIONS).set(python={"parameters": {"has_batch_norm": False}})
     report = project.validate()
     assert (report["metrics"], report.get("refusal")) == (["accuracy"], None)
-    assert (report["train_samples"], report["test_samples"]) == (32, 9)
+    assert (report["train_samples"], report["validation_samples"]) == (32, 9)
     assert report["trained_values"] == 38
 
 
 def test_long_ranks_of_the_spec_are_devices_that_each_validate_all_samples(project):
     code = """
 Module.on_train_batch_end = lambda self, *_: self.log("ranks", self.all_gather(1.0).sum())"""
-    group = Group(write(project, code).set(python={"ranks": True})).train(1)
+    group = Group(write(project, code).set(python={"ranks": True})).train(2)
     assert group.logged_values()["ranks"] == 4
     assert group.step_metrics()["seen"] == 7
 
@@ -63,7 +64,7 @@ def test_long_gathering_without_ranks_is_refused(project):
 def test_long_module_that_stops_the_training_fails_with_a_cure(project):
     write(project, "Module.on_train_epoch_end = lambda self: setattr(self.trainer, 'should_stop', True)")
     with pytest.raises(ScriptFailed, match="stops the training.*training.patience"):
-        Group(project).train(1)
+        Group(project).train(2)
 
 
 @pytest.mark.parametrize(
@@ -80,3 +81,21 @@ def test_part_that_has_no_effect_is_refused_by_name(project, code, name):
 def test_data_of_the_spec_needs_evaluate_instead_of_a_validation_step(project):
     with pytest.raises(ScriptError, match="define evaluate"):
         load(write(project), classes=2)
+
+
+def test_long_batches_from_the_data_of_the_spec_reach_the_module(project):
+    write(project, "def evaluate(model, batch): return {'size': len(model(batch[0]))}")
+    replica = load(project, classes=2)
+    replica.set_pass(3, [4] * 4)
+    replica.build(3, 12, 0, None)
+    replica.train_without_peers()
+    batch = [torch.randn(4, 4), torch.tensor([0, 1, 0, 1])]
+    for step in range(4):
+        replica.own_ranks([0])
+        replica.train(step, [(0, lambda: batch, 4)], False, False, None)
+        replica.commit()
+    trainer = replica.ranks.get(0).state.root["driver"].trainer
+    assert (trainer.current_epoch, trainer.global_step) == (1, 4)
+    replica.begin_evaluation(4)
+    replica.evaluate(lambda: batch, 0, 0, 4)
+    assert replica.merge_evaluations([replica.export_evaluation()]) == [("size", 4)]

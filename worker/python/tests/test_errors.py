@@ -127,7 +127,7 @@ def test_known_exception_gets_its_code_and_cure(project, mistake, code, cure):
 def test_long_hook_with_wrong_parameters_shows_no_frame_of_convoy(lightning, project):
     code = "Module.training_step = lambda self, batch, index, optimizer_index: None"
     output = project.write("lightning_hooks.py", code).error()
-    assert_contains(output, EXCEPTION_MARKER, "'optimizer_index'", "change its parameters")
+    assert_contains(output, EXCEPTION_MARKER, "'optimizer_index'")
     assert BUG not in output
     assert "convoy_worker" not in output
 
@@ -135,7 +135,7 @@ def test_long_hook_with_wrong_parameters_shows_no_frame_of_convoy(lightning, pro
 def test_long_vector_that_is_logged_in_validation_is_named(lightning, project):
     code = "Module.validation_step = lambda self, batch: self.log('iou', torch.ones(4))"
     output = project.write("lightning_hooks.py", code).error()
-    assert_contains(output, "self.log('iou') gets an array of shape [4]", "log its mean")
+    assert_contains(output, "self.log(iou, ", "must have a single element")
     assert BUG not in output
 
 

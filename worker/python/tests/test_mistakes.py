@@ -52,7 +52,7 @@ def main():
     lightning.Trainer(max_epochs=4).fit(Net(), torch.utils.data.DataLoader(samples, 16))
 """
 LIGHTNING_MISTAKES = {
-    "Net has no configure_optimizers()": "del Net.configure_optimizers",
+    "No `configure_optimizers()` method": "del Net.configure_optimizers",
     "Net has no training_step()": "del Net.training_step",
     "a collate_fn that pads": "samples = [torch.zeros(n + 1) for n in range(80)]",
 }

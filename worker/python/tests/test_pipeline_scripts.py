@@ -308,7 +308,7 @@ def decode(sample):
     return torch.ones(4), int(sample["cls"])"""
     replica = load(with_lightning(project, code))
     assert_contains(warnings_of(replica), "does not run the Endless")
-    assert replica.script.decode_sample({"cls": b"1"}, 0, False)[1] == 1
+    assert replica.script.decode_sample({"cls": b"1"}, 0, True)[1] == 1
 
 
 TEXTS = """

@@ -16,6 +16,7 @@ OPTIONS["logger"] = False"""
 def write_lightning(project: Project, options: str, workers: int) -> None:
     project.write("lightning_trainer.py", LOADER, f"OPTIONS.update({options})", "main()")
     project.set(python={"main": True}, training={"data_shards": workers, "short_last_batch": True})
+    project.set(training={"global_batch": 2 * workers})
 
 
 def choose(project: Project, *keys: str) -> dict[str, int]:

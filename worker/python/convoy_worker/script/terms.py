@@ -20,8 +20,6 @@ class Terms(NamedTuple):
     unsaved_evaluation_cure: str
     # The advice for a collate function that augments validation batches.
     random_collate_cure: str
-    # The advice for a script in which Convoy finds no training data.
-    no_data_cure: str
     # The advice for samples of different shapes, besides changing the dataset.
     padding_cure: str
 
@@ -51,7 +49,6 @@ PORTED = Terms(
         "set such values from `progress` in evaluate() too, or keep them in a buffer"
     ),
     random_collate_cure="define validation_collate() if collate() applies MixUp or CutMix",
-    no_data_cure="define dataset(), which returns the training samples",
     padding_cure="or pad them for each batch in collate(samples)",
 )
 LIGHTNING = Terms(
@@ -64,7 +61,6 @@ LIGHTNING = Terms(
     unsaved_rank_value_cure=LIGHTNING_STEP_CURE,
     unsaved_evaluation_cure=LIGHTNING_STEP_CURE,
     random_collate_cure="give their DataLoader a collate_fn without MixUp or CutMix",
-    no_data_cure="pass a DataLoader to fit()",
     padding_cure="or give the DataLoader a collate_fn that pads them",
 )
 HUGGING_FACE = Terms(
@@ -75,7 +71,6 @@ HUGGING_FACE = Terms(
     unsaved_rank_value_cure=HUGGING_FACE_STEP_CURE,
     unsaved_evaluation_cure=HUGGING_FACE_STEP_CURE,
     random_collate_cure="check whether data_collator masks or mixes samples",
-    no_data_cure="pass train_dataset to the Trainer",
     padding_cure="or give the Trainer a data_collator that pads them",
 )
 

@@ -14,6 +14,7 @@ from convoy_worker.frameworks.lightning import hooks, loaders
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.contract import CONTRACT, is_function
+from convoy_worker.script.hardware import outside_slurm
 from convoy_worker.script.script import Script
 from convoy_worker.script.seeding import save_global_generators
 from convoy_worker.script.takeover import TrainerCall, has_trainer_call
@@ -39,18 +40,19 @@ def default_call(script: Script) -> TrainerCall:
     check_batch_parameter(script)
     # With ranks in the spec, each data shard is a device.
     options = {"devices": script.training["data_shards"]} if script.has_ranks else {}
-    trainer = hooks.lightning_package(uncompiled(module)).Trainer(
-        accelerator=script.provided["device"].type,
-        devices=1,
-        plugins=[lone_process(uncompiled(module))],
-        max_epochs=script.training["epochs"],
-        limit_val_batches=0 if has_outside_data(script) or "evaluate" in script.functions else None,
-        num_sanity_val_steps=0,
-        logger=False,
-        enable_checkpointing=False,
-        enable_model_summary=False,
-        enable_progress_bar=False,
-    )
+    has_own_evaluation = has_outside_data(script) or "evaluate" in script.functions
+    with outside_slurm():
+        trainer = hooks.lightning_package(uncompiled(module)).Trainer(
+            accelerator=script.provided["device"].type,
+            devices=1,
+            max_epochs=script.training["epochs"],
+            limit_val_batches=0 if has_own_evaluation else None,
+            num_sanity_val_steps=0,
+            logger=False,
+            enable_checkpointing=False,
+            enable_model_summary=False,
+            enable_progress_bar=False,
+        )
     return TrainerCall(
         is_lightning=True,
         trainer=trainer,
@@ -60,11 +62,6 @@ def default_call(script: Script) -> TrainerCall:
         restore_generators=save_global_generators(),
         follows_tuner=False,
     )
-
-
-def lone_process(module: Any) -> Any:
-    """Lightning would otherwise take the tasks of a Slurm step, Convoy's nodes, for its ranks."""
-    return hooks.lightning_package(module).plugins.environments.LightningEnvironment()
 
 
 def has_outside_data(script: Script) -> bool:

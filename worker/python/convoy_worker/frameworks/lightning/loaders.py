@@ -22,6 +22,7 @@ from convoy_worker.script.script import Script
 from convoy_worker.script.takeover import TrainerCall
 
 DATA_MODULE_CURE = "define a LightningDataModule, or train_dataloader() in the module"
+DATASET_CURE = "define dataset(), which returns the training samples"
 TRAINING_HOOK = "train_dataloader"
 
 
@@ -167,7 +168,7 @@ def takes_each_sample_once(sampler: Any, dataset: Any) -> bool:
 
 
 def no_data_error(script: Script) -> ScriptError:
-    cures = [DATA_MODULE_CURE, script.terms.no_data_cure]
+    cures = [DATA_MODULE_CURE, "pass a DataLoader to fit()" if script.is_main else DATASET_CURE]
     cause = None
     has_trainer = any(b"Trainer(" in source for source in script.sources())
     if has_trainer and not script.is_main:

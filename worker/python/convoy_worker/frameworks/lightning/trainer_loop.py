@@ -67,6 +67,11 @@ class TrainerLoop:
         trainer = self.trainer
         call = hooks.lightning_package(trainer.lightning_module).trainer.call
         self.strategy.prepare(trainer)
+        if not all(optimizer.param_groups for optimizer in trainer.optimizers):
+            raise ScriptError(
+                "configure_optimizers() returns no optimizer, so nothing would be trained",
+                hint="add a return statement",
+            )
         call._call_callback_hooks(trainer, "on_fit_start")
         call._call_lightning_module_hook(trainer, "on_fit_start")
         trainer._checkpoint_connector.restore_training_state()
