@@ -18,6 +18,8 @@ def test_other_errors_of_cuda_are_the_nodes():
 @pytest.mark.usefixtures("transformers")
 def test_long_trainer_with_tf32_passes_the_check_on_a_cpu(project):
     project.write("hugging_face_main.py")
-    arguments = "--output_dir data/out --eval_strategy epoch --metric_for_best_model loss --tf32 True"
+    arguments = (
+        "--output_dir data/out --eval_strategy epoch --metric_for_best_model loss --tf32 True"
+    )
     project.set(python={"main": True, "arguments": arguments.split()})
     project.validate()
