@@ -535,8 +535,7 @@ class Callback(Hook):
 
 
 def test_loader_that_reads_the_rank_during_the_import_gets_no_warning(project):
-    code = "next(iter(torch.utils.data.DataLoader(points, shuffle=True)))"
-    write(project, code, "Callback = Hook")
+    write(project, "next(iter(torch.utils.data.DataLoader(points)))", "Callback = Hook")
     assert Group(project).findings() == ""
 
 

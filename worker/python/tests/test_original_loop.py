@@ -5,7 +5,8 @@ import pytest
 LOOP = """
 from torch.utils.data import DataLoader
 if __name__ == "__main__":
-    loader = {}
+    for batch in {}:
+        loss(net, batch, None).backward()
 """
 SAMPLER = "def sampler(dataset): return range(len(dataset))"
 
@@ -23,6 +24,13 @@ SAMPLER = "def sampler(dataset): return range(len(dataset))"
 def test_loader_that_keeps_its_order_is_refused(project, loader, is_refused):
     refusal = project.tiny(LOOP.format(loader)).refusal()
     assert ("unshuffled_data" in refusal) == is_refused
+
+
+@pytest.mark.parametrize(("loaded", "is_refused"), [("points", True), ("range(9)", False)])
+def test_loader_without_its_loop_is_refused_if_it_has_the_dataset(project, loaded, is_refused):
+    loader = f"loader = torch.utils.data.DataLoader({loaded})"
+    project.tiny("points = dataset()", loader, "def dataset(): return points")
+    assert ("unshuffled_data" in project.refusal()) == is_refused
 
 
 def test_sampler_of_the_hint_ends_the_refusal(project):

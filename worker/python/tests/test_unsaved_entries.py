@@ -26,7 +26,7 @@ def forever(items):
 def primed(iterator):
     next(iterator)
     return iterator
-loader = torch.utils.data.DataLoader(range(100), 4, shuffle=True)
+loader = torch.utils.data.DataLoader(range(100), 4)
 use = next
 """
 

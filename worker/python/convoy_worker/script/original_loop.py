@@ -5,6 +5,8 @@ would.
 import ast
 import re
 
+from torch.utils.data import DataLoader
+
 from convoy_worker.script.call_graph import CallGraph, mentions, name_of
 from convoy_worker.script.script import Script
 from convoy_worker.script.stated_batch import ACCUMULATION_NAMES, stated_values
@@ -14,11 +16,11 @@ HELD_OUT_NAME = re.compile(r"(?<![a-z])(val|test|eval|dev(?!ice))", re.IGNORECAS
 ORDER_KEYWORDS = ("shuffle", "sampler", "batch_sampler", None)
 
 
-def refuse_other_batches(script: Script, samples: int) -> None:
-    """`samples` are those of a pass over the script's own dataset, or else 0."""
-    if samples and not script.runs_trainer_loop:
+def refuse_other_batches(script: Script, dataset: object, samples: int) -> None:
+    """`dataset` is None unless the script has its own. `samples` are those of a pass over it."""
+    if dataset is not None and not script.runs_trainer_loop:
         refuse_short_accumulation(script, samples)
-        refuse_shuffling(script)
+        refuse_shuffling(script, dataset)
 
 
 def refuse_short_accumulation(script: Script, samples: int) -> None:
@@ -37,10 +39,14 @@ def refuse_short_accumulation(script: Script, samples: int) -> None:
         )
 
 
-def refuse_shuffling(script: Script) -> None:
+def refuse_shuffling(script: Script, dataset: object) -> None:
     if script.has_sampler or not mentions(script, "DataLoader"):
         return
-    loaders = original_loaders(script)
+    calls = original_calls(script)
+    has_loop = any(name_of(call.func) == "backward" for call in calls)
+    if not has_loop and not has_global_loader(script, dataset):
+        return
+    loaders = list(filter(is_training_loader, calls))
     if loaders and all(map(keeps_order, loaders)):
         script.refuse_unless_accepted(
             "unshuffled_data",
@@ -51,18 +57,22 @@ def refuse_shuffling(script: Script) -> None:
         )
 
 
-def original_loaders(script: Script) -> list[ast.Call]:
-    """The script's calls of `DataLoader` for training data, outside the code that Convoy calls."""
+def original_calls(script: Script) -> list[ast.Call]:
+    """The calls in the script's file, outside the code that Convoy runs."""
     graph = CallGraph(script)
     starts = [function for function in graph.functions if function.name in script.functions]
     reached = {call for function in graph.reached_from(starts) for call in function.calls()}
-    loaders = []
-    for node in ast.walk(graph.trees[script.path.name]):
-        if not isinstance(node, ast.Call) or name_of(node.func) != "DataLoader":
-            continue
-        if node not in reached and not HELD_OUT_NAME.search(ast.unparse(node)):
-            loaders.append(node)
-    return loaders
+    nodes = ast.walk(graph.trees[script.path.name])
+    return [node for node in nodes if isinstance(node, ast.Call) and node not in reached]
+
+
+def has_global_loader(script: Script, dataset: object) -> bool:
+    values = vars(script.module).values()
+    return any(isinstance(value, DataLoader) and value.dataset is dataset for value in values)
+
+
+def is_training_loader(call: ast.Call) -> bool:
+    return name_of(call.func) == "DataLoader" and not HELD_OUT_NAME.search(ast.unparse(call))
 
 
 def keeps_order(loader: ast.Call) -> bool:

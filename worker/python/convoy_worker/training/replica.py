@@ -239,7 +239,7 @@ class Replica(CheckFiles, BatchLoading, ABC):
         datasets.size_hint = size_hint
         self.steps_per_epoch = script.provided["steps_per_epoch"] = steps_per_epoch
         self.steps = script.steps = steps
-        refuse_other_batches(script, self.sample_counts()[0])
+        refuse_other_batches(script, datasets.training, self.sample_counts()[0])
         self.cover_hook_files()
         roots = self.build_model()
         script.command_line.refuse_if_unread(script.refuse_unless_accepted)
