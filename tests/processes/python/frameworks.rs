@@ -2,6 +2,9 @@
 
 use harness::python::{EXAMPLE_PACKAGES, SMALL_EXAMPLE, ScriptJob};
 
+/// Trains the module of `lightning_hooks.py` without the Trainer that it is compared with.
+pub(super) const WITHOUT_TRAINER: &str = "--set python.accept=['trainer']";
+
 fn check_example(name: &str, metric: &str) {
     if let Some(job) = ScriptJob::example(name) {
         job.expect(&format!("validate train.toml {SMALL_EXAMPLE}"), 0, &[]);
@@ -38,7 +41,7 @@ fn lightning_job(code: &str) -> Option<ScriptJob> {
 #[ignore = "needs more packages"]
 fn long_lightning_module_gets_the_weights_and_metrics_of_its_trainer() {
     if let Some(job) = lightning_job("") {
-        job.train("--workers 2");
+        job.train(&format!("--workers 2 {WITHOUT_TRAINER}"));
         job.expect("fetch train-1 --out model.safetensors", 0, &[]);
         job.run_python("import train; train.compare_with_trainer()");
     }
@@ -53,6 +56,7 @@ Module.train_dataloader = lambda self: DataLoader(
     self.splits[0], shuffle=True, collate_fn=collate_fn(self)
 )";
     if let Some(job) = lightning_job(code) {
-        job.expect("run train.toml --workers 1", 1, &["set_epoch(epoch)"]);
+        let run = format!("run train.toml --workers 1 {WITHOUT_TRAINER}");
+        job.expect(&run, 1, &["set_epoch(epoch)"]);
     }
 }

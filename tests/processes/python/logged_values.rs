@@ -3,6 +3,8 @@
 use harness::python::{EXAMPLE_PACKAGES, ScriptJob};
 use serde_json::Value;
 
+use super::frameworks::WITHOUT_TRAINER;
+
 /// "index" differs in each shard, and "rare" is logged by some shards of some steps.
 pub(super) const LOSS_WITH_VALUES: &str = "
 plain_loss = loss
@@ -73,7 +75,7 @@ fn values_that_lightning_logs_in_training_become_curves() {
     let Some(job) = job.and_then(|job| job.with_packages(EXAMPLE_PACKAGES)) else {
         return;
     };
-    job.train("--workers 1");
+    job.train(&format!("--workers 1 {WITHOUT_TRAINER}"));
     for row in rows(&job, "train-1") {
         let mut names = row.as_object().unwrap().keys();
         assert!(names.any(|name| name.starts_with("train/train_")), "{row}");

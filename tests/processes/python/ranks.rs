@@ -64,7 +64,10 @@ fn long_gan_is_unchanged_by_kills_at_every_collective() {
 fn long_lightning_gan_equals_its_trainer() {
     let job = ScriptJob::with_step_form(include_str!("ranks/lightning_gan.py"));
     if let Some(job) = job.and_then(|job| job.with_packages(EXAMPLE_PACKAGES)) {
-        job.train("--workers 2 --set python.sampler=true --set training.epochs=2");
+        job.train(
+            "--workers 2 --set python.sampler=true --set training.epochs=2 \
+             --set python.accept=['trainer']",
+        );
         job.expect("fetch train-1 --out model.safetensors", 0, &[]);
         job.run_python("import train; train.compare_with_trainer()");
     }

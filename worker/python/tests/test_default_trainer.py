@@ -1,6 +1,7 @@
 """A LightningModule without a call of `fit()` trains with a default Trainer."""
 
 import json
+from pathlib import Path
 
 import pytest
 import torch
@@ -24,7 +25,11 @@ def evaluate(model, batch):
 
 
 def write(project, *code):
-    return project.write("lightning_trainer.py", SHUFFLED, *code)
+    """The script's own Trainer loses its options, which would be refused."""
+    project.write("lightning_trainer.py", SHUFFLED, *code)
+    script = Path("train.py")
+    script.write_text(script.read_text().replace("Trainer(**OPTIONS)", "Trainer()"))
+    return project
 
 
 def load(project, classes=None):
@@ -62,7 +67,10 @@ def test_long_gathering_without_ranks_is_refused(project):
 
 
 def test_long_module_that_stops_the_training_fails_with_a_cure(project):
-    write(project, "Module.on_train_epoch_end = lambda self: setattr(self.trainer, 'should_stop', True)")
+    write(
+        project,
+        "Module.on_train_epoch_end = lambda self: setattr(self.trainer, 'should_stop', True)",
+    )
     with pytest.raises(ScriptFailed, match="stops the training.*training.patience"):
         Group(project).train(2)
 
@@ -76,6 +84,23 @@ def test_long_module_that_stops_the_training_fails_with_a_cure(project):
 )
 def test_part_that_has_no_effect_is_refused_by_name(project, code, name):
     assert list(load(write(project, code)).refusals.found) == [name]
+
+
+@pytest.mark.parametrize(
+    ("call", "ignored"),
+    [
+        ("pl.Trainer(max_epochs=3, devices=2, logger=False).fit(Module())", None),
+        ("pl.Trainer(max_epochs=3, gradient_clip_val=0.5)", "gradient_clip_val=0.5"),
+        ("pl.Trainer(callbacks=[Average()])", "callbacks=[Average()]"),
+        ("pl.Trainer(**options)", "**options"),
+        ("LightningCLI(Module)", "LightningCLI(Module)"),
+        ("Module(rate=0.1)", "Module(rate=0.1)"),
+    ],
+)
+def test_call_that_does_not_run_is_refused_if_it_would_change_the_training(project, call, ignored):
+    found = load(write(project, f"if __name__ == '__main__':\n    {call}")).refusals.found
+    subjects = [change.rpartition(": ")[2] for change in found.get("trainer", [])]
+    assert subjects == ([ignored] if ignored else [])
 
 
 def test_data_of_the_spec_needs_evaluate_instead_of_a_validation_step(project):

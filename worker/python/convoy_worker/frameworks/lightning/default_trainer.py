@@ -4,6 +4,8 @@ The script's globals supply these, and `python.parameters` their arguments. The 
 Lightning's defaults, and the spec sets its batches and its length.
 """
 
+import ast
+import inspect
 from collections.abc import Callable
 from typing import Any
 
@@ -22,6 +24,24 @@ from convoy_worker.training.loss_form import uncompiled
 
 # The functions of a ported script whose work only a hook can do here.
 REPLACED_FUNCTIONS = {"optimizer": "configure_optimizers", "after_step": "on_train_batch_end"}
+# The arguments of a Trainer for its length and hardware, which the spec sets, and for its output.
+HARMLESS_ARGUMENTS = (
+    "accelerator",
+    "benchmark",
+    "default_root_dir",
+    "deterministic",
+    "devices",
+    "enable_checkpointing",
+    "enable_model_summary",
+    "enable_progress_bar",
+    "log_every_n_steps",
+    "logger",
+    "max_epochs",
+    "max_steps",
+    "num_nodes",
+    "num_sanity_val_steps",
+    "profiler",
+)
 
 
 def default_call(script: Script) -> TrainerCall:
@@ -37,6 +57,7 @@ def default_call(script: Script) -> TrainerCall:
         samples = range(script.training["global_batch"])
         arguments["train_dataloaders"] = as_loader(script, samples, None, shuffles=True)
     report_unused_parts(script)
+    refuse_own_trainer(script)
     check_batch_parameter(script)
     # With ranks in the spec, each data shard is a device.
     options = {"devices": script.training["data_shards"]} if script.has_ranks else {}
@@ -89,7 +110,24 @@ def build(script: Script, function: str, bases: tuple[type, ...]) -> Any:
             f"the script has several {bases[0].__name__}s ({', '.join(names)})",
             hint=f"choose one with `def {function}(): return {names[0]}(...)`",
         )
-    return script.bind(candidates[0])() if candidates else None
+    if not candidates:
+        return None
+    name = candidates[0].__name__
+    script.refuse_all(
+        "trainer",
+        f"with no {function}() defined, {name} is built from its defaults and python.parameters, "
+        "so these calls are ignored",
+        [ast.unparse(call) for call in calls_of(script, name) if call.args or call.keywords],
+        f"make that call in `def {function}():`, and return its result",
+    )
+    return script.bind(candidates[0])()
+
+
+def calls_of(script: Script, name: str) -> list[ast.Call]:
+    """The calls `name(...)` and `name.method(...)` in the script's source, with any prefix."""
+    nodes = ast.walk(ast.parse(inspect.getsource(script.module)))
+    calls = [node for node in nodes if isinstance(node, ast.Call)]
+    return [call for call in calls if name in ast.unparse(call.func).split(".")[-2:]]
 
 
 def find_data(script: Script) -> dict[str, Any]:
@@ -137,6 +175,19 @@ def report_unused_parts(script: Script) -> None:
             "the module gets a default Trainer. To follow the script's own call of fit(), with its "
             "arguments and callbacks, set python.main = true"
         )
+
+
+def refuse_own_trainer(script: Script) -> None:
+    """The import has not run the script's own Trainer, so only the source shows its arguments."""
+    ignored = [ast.unparse(call) for call in calls_of(script, "LightningCLI")]
+    for call in calls_of(script, "Trainer"):
+        ignored += [ast.unparse(key) for key in call.keywords if key.arg not in HARMLESS_ARGUMENTS]
+    script.refuse_all(
+        "trainer",
+        "the script's own Trainer does not run, so these have no effect",
+        ignored,
+        "to follow the script's own call of fit(), set python.main = true",
+    )
 
 
 def check_batch_parameter(script: Script) -> None:
