@@ -108,6 +108,19 @@ def test_data_of_the_spec_needs_evaluate_instead_of_a_validation_step(project):
         load(write(project), classes=2)
 
 
+def test_long_job_that_ends_within_an_interval_validates_at_its_end(project):
+    replica = load(write(project))
+    replica.set_pass(3, [4] * 4)
+    replica.build(3, 2, 0, None)
+    replica.train_without_peers()
+    batches = [[torch.randn(4, 4), torch.tensor([0, 1, 0, 1])]]
+    for step in range(2):
+        replica.own_ranks([0])
+        replica.train(step, [(0, lambda: batches, 4)], False, False, None)
+        replica.commit()
+    assert dict(replica.step_metrics(0))["seen"] == 7
+
+
 def test_long_batches_from_the_data_of_the_spec_reach_the_module(project):
     write(project, "def evaluate(model, batch): return {'size': len(model(batch[0]))}")
     replica = load(project, classes=2)

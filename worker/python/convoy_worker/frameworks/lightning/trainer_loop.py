@@ -190,7 +190,9 @@ class TrainerLoop:
         # The Trainer passes these to its logger only every few steps.
         log.values |= self.trainer._logger_connector.metrics["log"]
         self.agree_on_stopping()
-        self.end_step(is_due=(progress.step + 1) % progress.steps_per_epoch == 0)
+        ends_interval = (progress.step + 1) % progress.steps_per_epoch == 0
+        # Unlike a script's own Trainer, a default one also validates after a short last interval.
+        self.end_step(is_due=ends_interval if self.script.is_main else progress.ends_epoch)
         if self.validation.names is not None:
             self.agree_on_stopping()
         is_last = progress.step + 1 == progress.steps
