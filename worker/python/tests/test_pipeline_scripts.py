@@ -279,6 +279,13 @@ def test_epoch_keeps_its_samples_in_a_job_with_larger_batches(project):
 
 
 @pytest.mark.usefixtures("lightning", "wds")
+def test_module_without_a_trainer_needs_steps_for_the_epochs_of_its_pipeline(project):
+    with_lightning(project, f"training = lambda: {RESAMPLED}.with_epoch(5)")
+    replica = load(project.set(python={"main": False}), test_samples=0)
+    assert "epoch_length" in replica.refusals.found
+
+
+@pytest.mark.usefixtures("lightning", "wds")
 def test_endless_pipeline_needs_a_limit(project):
     with pytest.raises(ScriptError, match="never end.*with_epoch"):
         load(with_lightning(project, f"training = lambda: {RESAMPLED}"))

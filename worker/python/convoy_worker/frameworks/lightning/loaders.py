@@ -74,7 +74,16 @@ def replace_stream(script: Script, call: TrainerCall, loader: Any) -> Any:
     )
     # The new loader has that length.
     trainer.limit_train_batches = 1.0
-    return streams.training_loader(script, loader, limits)
+    replacement = streams.training_loader(script, loader, limits)
+    stream: Any = replacement.dataset
+    if not (script.is_main or "steps" in script.training or stream.is_one_pass()):
+        script.refuse_unless_accepted(
+            "epoch_length",
+            f"the epochs of the training pipeline have {len(stream)} samples, but the job's have "
+            f"the {stream.file_samples} of its files",
+            "to choose their length, set training.steps and training.evaluate_every_steps",
+        )
+    return replacement
 
 
 def read_loader(script: Script, call: TrainerCall, loader: "data.DataLoader[Any]") -> Split:
