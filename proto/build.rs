@@ -9,7 +9,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "cluster.proto",
             "handover.proto",
             "inputs.proto",
-            "networks.proto",
+            "migrations.proto",
             "nodes.proto",
             "outputs.proto",
             "profile.proto",

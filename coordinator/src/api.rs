@@ -16,7 +16,6 @@ mod forwarding;
 mod http;
 mod jobs;
 mod leader_calls;
-mod networks;
 mod nodes;
 mod outputs;
 mod profiles;
@@ -28,7 +27,6 @@ pub mod simulation;
 mod tunnels;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -48,7 +46,7 @@ use convoy_proto::v1::backups_server::BackupsServer;
 use convoy_proto::v1::chaos_server::ChaosServer;
 use convoy_proto::v1::coordinators_server::CoordinatorsServer;
 use convoy_proto::v1::jobs_server::JobsServer;
-use convoy_proto::v1::networks_server::NetworksServer;
+use convoy_proto::v1::migrations_server::MigrationsServer;
 use convoy_proto::v1::nodes_server::NodesServer;
 use convoy_proto::v1::outputs_server::OutputsServer;
 use convoy_proto::v1::profiles_server::ProfilesServer;
@@ -66,13 +64,13 @@ use tonic::{Request, Status};
 use crate::certificates::CertificateSettings;
 use crate::chaos::Chaos;
 use crate::leader::Event;
+use crate::migrations::StoredNetworks;
 use crate::replication::{Directory, MAX_DELIVERY_BYTES, RaftService, ReplicaHandle};
 use crate::webhooks::Webhooks;
 
 use confirmations::Confirmations;
 pub(crate) use convert::status_event;
 use forwarding::Forwarder;
-use networks::NetworkStore;
 pub use outputs::LocalOutputs;
 use tunnels::TunnelService;
 
@@ -100,8 +98,7 @@ pub(crate) struct ServeParams {
     pub(crate) chaos: Chaos,
     /// The number of the newest event that this coordinator knows.
     pub(crate) newest_event: watch::Receiver<u64>,
-    /// Stores the networks that users upload.
-    pub(crate) networks_folder: PathBuf,
+    pub(crate) networks: StoredNetworks,
     pub(crate) webhooks: Webhooks,
     pub(crate) local_outputs: Option<Arc<dyn LocalOutputs>>,
 }
@@ -131,8 +128,7 @@ pub(crate) async fn serve(params: ServeParams, shutdown: oneshot::Receiver<()>) 
     };
     let incoming = params.acceptor.incoming(params.listener);
     let forwarder = Forwarder::new(api.directory.clone(), api.gate.access().credentials());
-    let networks = NetworkStore::new(params.networks_folder);
-    let grpc_routes = grpc_services(&api, networks, params.raft)
+    let grpc_routes = grpc_services(&api, params.networks, params.raft)
         // The layer added last runs first, so a call is forwarded to the leader before the local
         // access check. The forwarding middleware authenticates the caller itself.
         .layer(AccessLayer::from(api.gate.clone()))
@@ -158,7 +154,7 @@ pub(crate) async fn serve(params: ServeParams, shutdown: oneshot::Receiver<()>) 
     }
 }
 
-fn grpc_services(api: &Api, networks: NetworkStore, raft: RaftService) -> Router {
+fn grpc_services(api: &Api, networks: StoredNetworks, raft: RaftService) -> Router {
     let limit = MAX_MESSAGE_BYTES;
     Routes::from(Router::new())
         .add_service(JobsServer::new(api.clone()).max_decoding_message_size(limit))
@@ -166,7 +162,7 @@ fn grpc_services(api: &Api, networks: NetworkStore, raft: RaftService) -> Router
         .add_service(NodesServer::new(api.clone()))
         .add_service(OutputsServer::new(api.clone()))
         .add_service(ProfilesServer::new(api.clone()))
-        .add_service(NetworksServer::new(networks))
+        .add_service(MigrationsServer::new(networks))
         .add_service(AgentsServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(WorkersServer::new(api.clone()).max_decoding_message_size(limit))
         .add_service(AccountsServer::new(api.clone()))

@@ -18,6 +18,7 @@ mod config;
 mod coordinator;
 mod event_source;
 mod leader;
+mod migrations;
 mod random;
 pub mod recovery;
 mod replication;

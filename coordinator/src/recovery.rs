@@ -9,7 +9,7 @@
 
 mod run;
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ use convoy_state_machine::{Cluster, codec};
 
 use crate::backup::Backup;
 use crate::config::{EMBEDDED_CLUSTER, replica_limits};
+use crate::migrations::StoredNetworks;
 use crate::random::random_u64;
 
 pub use run::{archive_runs, continue_run};
@@ -30,9 +31,6 @@ pub use run::{archive_runs, continue_run};
 /// File in a recovered data folder that holds the new cluster name, to detect a start under the old
 /// one.
 const NAME_FILE: &str = "cluster-name";
-
-/// Subfolder of a data folder with the neural network files that no node has taken yet.
-const NETWORKS_FOLDER: &str = "networks";
 
 /// Separates the old cluster name from the eight random hex digits in the new name.
 const NAME_INFIX: &str = "-recovered-";
@@ -82,7 +80,8 @@ pub fn recover(config: &CoordinatorConfig, source: &Path) -> anyhow::Result<Reco
     // Check again, now that the folder is locked.
     check_empty(target)?;
     let name = renamed.cluster;
-    let result = copy_networks(source, target).and_then(|()| {
+    let copied = StoredNetworks::new(source).copy_to(target);
+    let result = copied.and_then(|()| {
         convoy_files::replace(&target.join(NAME_FILE), |file| writeln!(file, "{name}"))?;
         bootstrap_voter.create(Arc::clone(&disk), limits, |writer| {
             anyhow::Ok(codec::write_snapshot(&cluster, writer)?)
@@ -124,7 +123,7 @@ fn new_name(old: &str, random: u64) -> String {
 }
 
 /// The files of a folder that hold data: the lock file and subfolders do not count.
-fn data_files(folder: &Path) -> io::Result<Vec<fs::DirEntry>> {
+pub(crate) fn data_files(folder: &Path) -> io::Result<Vec<fs::DirEntry>> {
     let mut entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         entries => entries?.collect::<io::Result<Vec<_>>>()?,
@@ -200,20 +199,6 @@ fn replay(
         let _ = cluster.apply(envelope);
     }
     Ok(cluster)
-}
-
-fn copy_networks(source: &Path, target: &Path) -> anyhow::Result<()> {
-    let (from, to) = (source.join(NETWORKS_FOLDER), target.join(NETWORKS_FOLDER));
-    if !from.is_dir() {
-        return Ok(());
-    }
-    convoy_files::ensure_folder(&to)?;
-    for entry in data_files(&from)? {
-        convoy_files::create_new(&to.join(entry.file_name()), |file| {
-            io::copy(&mut File::open(entry.path())?, file).map(drop)
-        })?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

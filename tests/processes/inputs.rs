@@ -128,7 +128,6 @@ fn laptop_inputs_are_uploaded_once_and_match_a_local_run() {
     let expected = local_run_weights(&site);
     assert_eq!(final_weights(&site, JOB), expected);
     site.convoy("predict photos-1 photos/0/0.png").unwrap();
-    assert!(!site.coordinator_data().join("networks").exists());
 
     let second_output = site.convoy(SUBMIT).unwrap();
     assert_eq!(
@@ -293,25 +292,20 @@ fn added_file_is_ignored_and_changed_file_fails_the_job_until_restored() {
 }
 
 #[test]
-fn network_that_was_submitted_before_any_node_joined_moves_into_the_stores() {
-    let mut site = start_site(&[], 1);
-    let side = SIDE as usize;
-    convoy_network::example::write(&site.laptop().join("net.graph"), [1, side, side], 4).unwrap();
+fn network_that_an_earlier_release_left_on_the_coordinator_moves_into_the_stores() {
+    let site = start_site(&["a", "b"], 1);
+    let (network, side) = (site.laptop().join("net.graph"), SIDE as usize);
+    convoy_network::example::write(&network, [1, side, side], 4).unwrap();
+    let sha256 = convoy_files::sha256_of(&network).unwrap();
+    let stored = site.coordinator_data().join("networks");
+    fs::create_dir(&stored).unwrap();
+    fs::copy(&network, stored.join(&sha256)).unwrap();
+    // Such a job has only the hash, and no upload.
+    write_spec(&site, 1, &format!("file = \"sha256:{sha256}\""));
+    site.convoy(SUBMIT).unwrap();
+    let weights = final_weights(&site, JOB);
     write_spec(&site, 1, "file = \"net.graph\"");
-    let output = site.convoy(SUBMIT).unwrap();
-    assert_contains_all(
-        &output,
-        &["warning: the data will not be uploaded", "no live node"],
-    );
-    site.convoy("pause photos-1").unwrap();
-    site.add_nodes(&["a", "b"], &[]);
-    site.wait_for_job(JOB, "two copies", |job| holders(job).len() == 2);
-    // Drop the coordinator's copy of the network, as if all coordinators had been replaced. Node a
-    // gets the data from node b.
-    fs::remove_dir_all(site.coordinator_data().join("networks")).unwrap();
-    write_images(&site.node("b"));
-    site.convoy("resume photos-1").unwrap();
-    assert_eq!(final_weights(&site, JOB), local_run_weights(&site));
+    assert_eq!(weights, local_run_weights(&site));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use convoy_client::inputs::run_on_thread;
-use convoy_client::{Caller, upload_network};
+use convoy_client::Caller;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::inputs::{InputKind, InputSource};
 use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
@@ -26,7 +26,7 @@ use convoy_network::NetworkFile;
 
 use crate::display::TransferBar;
 use crate::formatting::{count, printable, printable_lines, size};
-use crate::spec_file::{declared_task, pin_network, uses_batch_statistics};
+use crate::spec_file::{PinnedNetwork, declared_task, pin_network, uses_batch_statistics};
 use nodes::UploadNodes;
 
 pub(crate) use code::{Destination, copy_code};
@@ -118,9 +118,7 @@ impl InputUploader<'_> {
             uploaded: Vec::new(),
         };
         if let Some(network) = network {
-            submission
-                .prepare_network(&network.path, &network.sha256)
-                .await?;
+            submission.prepare_network(&network).await?;
         }
         if let Some(code) = code {
             submission.upload(InputKind::Network, code).await?;
@@ -146,14 +144,11 @@ impl InputUploader<'_> {
 }
 
 impl Submission<'_> {
-    async fn prepare_network(&mut self, path: &Path, sha256: &str) -> anyhow::Result<()> {
-        if !self.nodes.all_accept_uploads() {
-            // Until a node has joined, the coordinators hold the file.
-            let result = upload_network(self.uploader.caller, path, sha256).await;
-            return result.context("model.file could not be sent to the coordinators");
-        }
-        let name = ModelSpec::content_address(sha256);
-        self.network_sources = self.upload_file(InputKind::Network, path, name).await?;
+    async fn prepare_network(&mut self, network: &PinnedNetwork) -> anyhow::Result<()> {
+        let name = ModelSpec::content_address(&network.sha256);
+        let list = FileList::single(&name, network.content)?;
+        let files = PinnedFiles::from_file(list, &network.path);
+        self.network_sources = self.upload(InputKind::Network, files).await?;
         Ok(())
     }
 

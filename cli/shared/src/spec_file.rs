@@ -11,8 +11,7 @@ use convoy_common::spec::{DataSpec, JobSpec, ModelSpec, NetworkSource, is_remote
 use convoy_common::task::Task;
 use convoy_data::{Files, ImageShape, Splits, Transform};
 use convoy_datasets::{LayoutChoices, RecognisedDataset};
-use convoy_files::sha256_of;
-use convoy_inputs::Store;
+use convoy_inputs::{ContentId, Store, hash_with_sha256};
 use convoy_network::{BuiltInNetwork, NetworkFile};
 
 use crate::display::TransferBar;
@@ -87,6 +86,8 @@ pub struct PinnedNetwork {
     pub path: PathBuf,
     /// The content hash, by which the spec refers to the file.
     pub sha256: String,
+    /// What identifies the file in an input store.
+    pub content: ContentId,
 }
 
 /// Makes `spec` refer to its custom network file by content hash, so that a changed file means a
@@ -100,9 +101,9 @@ pub fn pin_network(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<Option<P
         return Ok(None);
     };
     let path = folder.join(file);
-    let sha256 = sha256_of(&path).context("model.file can't be used")?;
+    let (content, sha256) = hash_with_sha256(&path).context("model.file can't be used")?;
     spec.model.set_network_sha256(&sha256);
-    Ok(Some(PinnedNetwork { path, sha256 }))
+    Ok(Some(PinnedNetwork { path, sha256, content }))
 }
 
 /// The folder that [`open_data`] downloads into, or `None` if all data of `spec` is local.
@@ -307,6 +308,7 @@ mod tests {
             spec.model = ModelSpec::from_file("net.graph".into(), 10);
             let network = pin_network(&mut spec, folder.path()).unwrap().unwrap();
             assert_eq!(network.path, file);
+            assert_eq!(network.content.digest, convoy_inputs::digest_of(content.as_bytes()));
             assert_eq!(pin_network(&mut spec, folder.path()).unwrap(), None);
             spec
         };

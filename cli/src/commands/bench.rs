@@ -83,6 +83,7 @@ async fn run_in_allocation(
     let paths = NodePaths {
         work_dir: folder.path(),
         specs_from: specs_from.as_deref().unwrap_or(folder.path()),
+        network_file: None,
         input_dir: None,
         python: None,
         environment: None,

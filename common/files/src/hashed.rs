@@ -16,14 +16,24 @@ const BUFFER_BYTES: usize = 256 * 1024;
 /// # Errors
 /// If it can't be read.
 pub fn sha256_of(path: &Path) -> Result<String, FileError> {
-    let hash = || {
+    read_with_sha256(path, |_| {})
+}
+
+/// Like [`sha256_of`], and passes the file's bytes to `consume`.
+///
+/// # Errors
+/// If it can't be read.
+pub fn read_with_sha256(path: &Path, mut consume: impl FnMut(&[u8])) -> Result<String, FileError> {
+    let mut hash = || {
         let (mut file, mut hasher) = (File::open(path)?, Sha256::new());
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
-            match file.read(&mut buffer)? {
-                0 => return Ok(hex_digest(hasher)),
-                read => hasher.update(&buffer[..read]),
+            let read = file.read(&mut buffer)?;
+            if read == 0 {
+                return Ok(hex_digest(hasher));
             }
+            hasher.update(&buffer[..read]);
+            consume(&buffer[..read]);
         }
     };
     hash().map_err(|source: io::Error| FileError::new("read", path, source))

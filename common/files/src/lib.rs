@@ -12,7 +12,6 @@ mod error;
 mod folder;
 pub mod folder_tree;
 mod hashed;
-mod lru;
 mod pending;
 mod stream;
 mod syncing_writer;
@@ -27,8 +26,7 @@ use std::path::Path;
 
 pub use error::{FileError, free_bytes, io_diagnostic};
 pub use folder::{ensure_folder, probe_writable};
-pub use hashed::{create_with_sha256, sha256_of};
-pub use lru::{evict_lru, mark_used};
+pub use hashed::{create_with_sha256, read_with_sha256, sha256_of};
 pub use target::{probe_replaceable, replaced_file};
 
 use folder::Folder;

@@ -24,6 +24,10 @@ mod store;
 mod tests;
 mod writer;
 
+use std::path::Path;
+
+use convoy_files::{FileError, read_with_sha256};
+
 pub use batches::{BATCH_BYTES, Batch, MissingFiles, Span};
 pub use bundle::BundleReader;
 pub use code::{CodeFiles, CodeLayout, MAX_CODE_BYTES, StagedCode, write_code_file};
@@ -44,4 +48,20 @@ pub use writer::{ObjectWriter, PartialObject};
 #[must_use]
 pub fn digest_of(bytes: &[u8]) -> Digest {
     Digest(*blake3::hash(bytes).as_bytes())
+}
+
+/// A file's content id and its SHA-256 in hex, from one pass over it.
+///
+/// # Errors
+/// If it can't be read.
+pub fn hash_with_sha256(path: &Path) -> Result<(ContentId, String), FileError> {
+    let mut hasher = blake3::Hasher::new();
+    let sha256 = read_with_sha256(path, |bytes| {
+        hasher.update(bytes);
+    })?;
+    let content = ContentId {
+        digest: Digest(*hasher.finalize().as_bytes()),
+        bytes: hasher.count(),
+    };
+    Ok((content, sha256))
 }

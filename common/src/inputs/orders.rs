@@ -100,8 +100,6 @@ pub struct CopiedJobFiles {
 pub enum RepairSubject {
     /// An input that too few nodes hold.
     Input(Digest),
-    /// A network that was uploaded only to the coordinators, and that still needs pinning.
-    Network { job: JobId, sha256: String },
     /// The loss files and the script's output files that a job has on a draining node.
     JobFiles { job: JobId, node: NodeId },
 }

@@ -13,7 +13,6 @@ use convoy_common::inputs::{
     StagingView,
 };
 use convoy_common::limits::{MAX_REPORTED_INPUTS, MAX_SLOTS};
-use convoy_common::spec::is_sha256;
 use convoy_proto::v1;
 
 use crate::owner::{job_owner, parse_job_owner};
@@ -267,11 +266,6 @@ fn subject(subject: &RepairSubject) -> v1::RepairSubject {
             id: id.0.to_vec(),
             ..Default::default()
         },
-        RepairSubject::Network { job, sha256 } => v1::RepairSubject {
-            job_id: job.to_string(),
-            network_sha256: sha256.clone(),
-            ..Default::default()
-        },
         RepairSubject::JobFiles { job, node } => v1::RepairSubject {
             job_id: job.to_string(),
             files_of_node_id: node.to_string(),
@@ -280,7 +274,7 @@ fn subject(subject: &RepairSubject) -> v1::RepairSubject {
     }
 }
 
-/// The subject is an input unless the message names a node or has the hash of a network.
+/// The subject is an input unless the message names a node.
 fn parse_subject(subject: v1::RepairSubject) -> Result<RepairSubject, MalformedMessage> {
     if !subject.files_of_node_id.is_empty() {
         return Ok(RepairSubject::JobFiles {
@@ -288,13 +282,7 @@ fn parse_subject(subject: v1::RepairSubject) -> Result<RepairSubject, MalformedM
             node: NodeId::try_from(subject.files_of_node_id).map_err(malformed)?,
         });
     }
-    if !is_sha256(&subject.network_sha256) {
-        return parse_digest(&subject.id).map(RepairSubject::Input);
-    }
-    Ok(RepairSubject::Network {
-        job: parse_job_id(&subject.job_id)?,
-        sha256: subject.network_sha256,
-    })
+    parse_digest(&subject.id).map(RepairSubject::Input)
 }
 
 fn truncate(mut text: String) -> String {

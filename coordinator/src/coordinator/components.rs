@@ -14,6 +14,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::{ShutdownMode, StartError};
+use crate::migrations::StoredNetworks;
 use crate::api;
 use crate::chaos::Chaos;
 use crate::config::CoordinatorSettings;
@@ -84,7 +85,7 @@ impl Components {
         let (newest_event, newest_event_rx) = watch::channel(0);
         let (accounts, accounts_rx) = watch::channel(Default::default());
         let on_failure = FatalErrorHandler::new(settings.failures);
-        let networks_folder = settings.replica.data_dir.join("networks");
+        let networks = StoredNetworks::new(&settings.replica.data_dir);
         let started = ReplicationParams {
             settings: settings.replica,
             initial: initial_state(settings.first_job),
@@ -122,7 +123,7 @@ impl Components {
             raft: started.service,
             chaos: Chaos::new(settings.allow_chaos, directory.own_id(), replica),
             newest_event: newest_event_rx.clone(),
-            networks_folder,
+            networks,
             webhooks,
             local_outputs: settings.local_outputs,
         };

@@ -36,7 +36,7 @@ const METHODS: [(&str, &str); 10] = [
     (
         MEMBERS,
         "Jobs/Submit Jobs/Cancel Jobs/Pause Jobs/Resume Jobs/Annotate Removals/RemoveJob Removals/CleanNode \
-        Tunnels/Open Networks/Keep Inputs/Reserve Inputs/Write Inputs/Fetch Probes/Measure Queue/ChangeJob",
+        Tunnels/Open Inputs/Reserve Inputs/Write Inputs/Fetch Probes/Measure Queue/ChangeJob",
     ),
     (
         ADMINS,
@@ -46,7 +46,7 @@ const METHODS: [(&str, &str); 10] = [
     ),
     (
         "member admin coordinator key node",
-        "Networks/Read Inputs/Look Inputs/Find Inputs/Survey Inputs/ReadList Inputs/ReadStamps",
+        "Migrations/ReadNetwork Inputs/Look Inputs/Find Inputs/Survey Inputs/ReadList Inputs/ReadStamps",
     ),
     (
         "admin coordinator key node",

@@ -111,6 +111,9 @@ pub(crate) struct Arguments {
     /// work folder.
     #[arg(long, value_name = "FOLDER", hide = true)]
     pub(crate) specs_from: Option<PathBuf>,
+    /// The network file that the local spec names by its hash.
+    #[arg(long, value_name = "FILE", hide = true, requires = "specs_from")]
+    pub(crate) network_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) run_access: RunAccess,
     /// Parent process; the agent exits when it does.

@@ -61,8 +61,6 @@ pub(crate) struct Inputs {
     /// Claims that keep uploads from being evicted until a job pins them, each with when it was
     /// last renewed. They expire after [`LEASE`].
     leases: Mutex<BTreeMap<Digest, (Arc<Claim>, Instant)>>,
-    /// Networks that came from the coordinators, by SHA-256.
-    networks: Mutex<BTreeMap<String, Digest>>,
     /// The caches of streamed data, each owned by the workers of its job.
     caches: Mutex<BTreeMap<(JobId, Digest), Weak<JobCache>>>,
     active_repair: Mutex<Option<RepairTask>>,
@@ -114,7 +112,6 @@ impl Inputs {
             orders: watch::Sender::new(None),
             jobs: Mutex::default(),
             leases: Mutex::default(),
-            networks: Mutex::default(),
             caches: Mutex::default(),
             active_repair: Mutex::default(),
             locks: InputLocks::default(),

@@ -118,6 +118,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     convoy_process::check_timeouts()?;
     let runs_trials = !arguments.untried;
     let specs_from = arguments.specs_from.clone();
+    let network_file = arguments.network_file.clone();
     let check_only = arguments.check;
     let run_access = arguments.run_access;
     let has_delegated_cgroup = arguments.delegated_cgroup;
@@ -143,6 +144,7 @@ fn run(arguments: Arguments) -> anyhow::Result<()> {
     // Only `convoy run` passes `--specs-from`.
     if let Some(folder) = specs_from {
         settings.context.spec_base_dir = folder;
+        settings.context.network_file = network_file;
         settings.context.folders.is_under_convoy_run = true;
     } else {
         // A run has no other nodes to wait for, so there the installation reports what is missing.

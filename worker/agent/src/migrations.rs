@@ -1,12 +1,49 @@
 //! Brings what earlier releases left in the agent's folders up to date.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use convoy_checkpoint::parse_fallback_root_name;
 use convoy_cleanup::names::SPEC_FILE;
+use convoy_client::migrations::fetch_network;
+use convoy_client::random_u64;
+use convoy_files::{create_with_sha256, ensure_folder, sha256_of};
+use convoy_inputs::{Claim, Progress};
 
 use crate::spec_file::protect;
+use crate::worker_process::WorkerContext;
+
+/// Passes a network file to `import` that was stored outside the input store: in the agent's folder
+/// `networks`, or on the coordinators. Blocks.
+pub(crate) fn import_network(
+    context: &WorkerContext,
+    sha256: &str,
+    progress: &Progress,
+    import: impl FnOnce(&Path) -> anyhow::Result<Claim>,
+) -> anyhow::Result<Claim> {
+    let local = context.work_dir.join("networks").join(sha256);
+    if sha256_of(&local).is_ok_and(|actual| actual == sha256) {
+        return import(&local);
+    }
+    let folder = context.store.folder();
+    ensure_folder(folder)?;
+    let download = folder.join(format!("network-{:016x}", random_u64()));
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    progress.start_stage("fetching the model", 0);
+    create_with_sha256(&download, sha256, |file| {
+        let write = |part: &[u8]| {
+            file.write_all(part)?;
+            let advanced = progress.advance(part.len() as u64);
+            advanced.map_err(io::Error::other)
+        };
+        runtime.block_on(fetch_network(&context.endpoints, sha256, write))
+    })?;
+    let claim = import(&download);
+    let _ = fs::remove_file(&download);
+    claim
+}
 
 /// Restricts spec files that older builds left world-readable. Files of other users are unchanged.
 pub(crate) fn protect_specs(work_dir: &Path) {

@@ -224,6 +224,7 @@ fn worker_context(
         store: Store::new(input_dir, config.input_limit_mb),
         spawner,
         spec_base_dir: work_dir.clone(),
+        network_file: None,
         folders: Folders::new(work_dir.clone(), log_dir.clone()),
         work_dir,
         log_dir,

@@ -44,6 +44,8 @@ pub(crate) struct WorkerContext {
     pub(crate) work_dir: PathBuf,
     /// The absolute folder against which relative paths in job specs are resolved.
     pub(crate) spec_base_dir: PathBuf,
+    /// Under `convoy run`, the network file that the spec names by its hash.
+    pub(crate) network_file: Option<PathBuf>,
     /// Absolute; logs are below `work_dir` if this is not set.
     pub(crate) log_dir: Option<PathBuf>,
     pub(crate) folders: Folders,

@@ -37,6 +37,8 @@ pub struct NodePaths<'a> {
     pub work_dir: &'a Path,
     /// The folder against which the relative paths of specs are resolved.
     pub specs_from: &'a Path,
+    /// The network file that the spec names by its hash.
+    pub network_file: Option<&'a Path>,
     /// Overrides the agent's input store with the one that holds the downloaded data.
     pub input_dir: Option<PathBuf>,
     /// The Python for a job with a script.

@@ -160,6 +160,7 @@ async fn start(
     let paths = NodePaths {
         work_dir: &setup.work_dir,
         specs_from: &setup.spec_dir,
+        network_file: setup.network.as_ref().map(|network| &*network.path),
         input_dir: spec_file::download_store(&setup.spec),
         python: setup.python.as_deref(),
         environment: setup.spec.environment_name(),

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use convoy_cli::display::Screen;
-use convoy_cli::spec_file::{self, PinnedNetwork};
-use convoy_client::{ClientError, JobsClient, upload_network};
+use convoy_cli::spec_file;
+use convoy_client::{ClientError, JobsClient};
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::{JobRequest, WorkerRange};
@@ -21,7 +21,7 @@ use super::job_number;
 use super::preflight::{PreparedRun, spec_mismatch};
 use crate::allocation::{Admission, AllocationNode};
 
-/// Time for the founder to assemble the cluster and upload the network to the coordinators.
+/// Time for the founder to assemble the cluster and submit the job.
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time for the founder's agent to connect. Until then a resumed cluster lists it as lost.
 const FOUNDER_ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -89,7 +89,6 @@ pub(super) async fn submit_local(
     let (job, max) = (prepared.job(), prepared.workers);
     let workers = WorkerRange { min: None, max };
     if !prepared.is_resume {
-        send_network(prepared, jobs).await?;
         return submit(prepared, jobs, workers).await;
     }
     let (original_workers, original_spares) = check_same_spec(prepared, jobs, screen).await?;
@@ -119,9 +118,6 @@ pub(super) async fn submit_as_founder(
     let (bounds, spares) = (spec.worker_bounds(), spec.elastic.spares);
     let workers = worker_range(bounds, spares, size);
     node.assemble().await?;
-    // Upload the network file even for a resumed job: each launch has new coordinators that lack
-    // it.
-    send_network(prepared, &jobs).await?;
     if node.is_resumed {
         check_same_spec(prepared, &jobs, screen).await?;
         resume(job, Some(workers), &jobs, screen).await?;
@@ -134,13 +130,6 @@ pub(super) async fn submit_as_founder(
     }
     let launch = node.launch_id();
     Ok(jobs.annotate(job, LAUNCH_ANNOTATION, Some(&launch)).await?)
-}
-
-async fn send_network(prepared: &PreparedRun<'_>, jobs: &JobsClient) -> anyhow::Result<()> {
-    if let Some(PinnedNetwork { path, sha256 }) = &prepared.setup.network {
-        upload_network(jobs.caller(), path, sha256).await?;
-    }
-    Ok(())
 }
 
 async fn submit(

@@ -71,8 +71,8 @@ pub fn method_policy(path: &str) -> Option<MethodPolicy> {
         | ("Backups", "Save")
         | ("Chaos", "DisturbNode") => (ADMIN, Route::Leader),
         ("Accounts", "Identify" | "IssueToken") => (VIEWER, Route::Coordinator),
-        ("Tunnels", "Open") | ("Networks", "Keep") => (MEMBER, Route::Coordinator),
-        ("Networks", "Read") => (Rule::UserOrNode(Role::Member), Route::Coordinator),
+        ("Tunnels", "Open") => (MEMBER, Route::Coordinator),
+        ("Migrations", "ReadNetwork") => (Rule::UserOrNode(Role::Member), Route::Coordinator),
         ("Chaos", "DisturbCoordinator") => (ADMIN, Route::Coordinator),
         ("Agents", "Session") | ("Accounts", "Renew") => (Rule::Node, Route::Coordinator),
         ("Workers", "Session") => (Rule::Worker, Route::Coordinator),

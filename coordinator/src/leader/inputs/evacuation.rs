@@ -90,7 +90,6 @@ impl Evacuation {
                 at_risk.files.extend(job.map(|job| job.id.clone()));
                 job.is_some()
             }
-            RepairSubject::Network { .. } => false,
         }
     }
 
@@ -265,7 +264,6 @@ impl Inputs {
                     && round.cluster.job(job).is_some()
                     && self.has_store(node)
             }
-            RepairSubject::Network { .. } => false,
         }
     }
 
@@ -328,7 +326,7 @@ impl Inputs {
                     self.assign(repairs, &subject, round)
                 }
                 // No connected node reports having the input, so there is nothing to copy from.
-                RepairSubject::Input(_) | RepairSubject::Network { .. } => {
+                RepairSubject::Input(_) => {
                     Some(self.why_unavailable(node, round).to_owned())
                 }
             };

@@ -5,10 +5,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use convoy_common::ids::{JobId, NodeId};
-use convoy_common::inputs::{Digest, InputKind, InputReport, Repair, RepairSubject};
+use convoy_common::ids::NodeId;
+use convoy_common::inputs::{Digest, InputReport, Repair, RepairSubject};
 use convoy_common::limits::{INPUT_COPIES, MAX_INPUT_SOURCES};
-use convoy_common::spec::JobSpec;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::job::Job;
 use convoy_state_machine::node::Node;
@@ -46,8 +45,6 @@ pub(super) struct Repairs {
     last_order_id: u64,
     /// Leaving nodes that must stay until a repair is done.
     needed_nodes: BTreeSet<NodeId>,
-    /// Caches the SHA-256 of each job's network, if its spec has one.
-    networks: BTreeMap<JobId, Option<String>>,
 }
 
 impl Repairs {
@@ -92,26 +89,6 @@ impl Repairs {
             tracing::warn!(%node, ?subject, why = reason, "could not copy a job's code, weights, data or output files to another node");
             self.planner.fail(node, reason, now);
         }
-    }
-
-    /// The job's network (model) file, if it needs a copy on a node: only the coordinators have it,
-    /// and the job has no workers that would fetch it.
-    fn unpinned_network(&mut self, job: &Job, cluster: &Cluster) -> Option<RepairSubject> {
-        let is_unpinned = cluster.unpinned_inputs(job).contains(&InputKind::Network);
-        if !is_unpinned || !job.busy_nodes().is_empty() {
-            return None;
-        }
-        let parse = || {
-            let spec = JobSpec::from_json(job.spec.json()).ok()?;
-            spec.model.network_sha256().map(str::to_owned)
-        };
-        let sha256 = self
-            .networks
-            .entry(job.id.clone())
-            .or_insert_with(parse)
-            .clone()?;
-        let job = job.id.clone();
-        Some(RepairSubject::Network { job, sha256 })
     }
 }
 
@@ -194,9 +171,6 @@ impl Inputs {
         if self.stores.is_empty() {
             return;
         }
-        repairs
-            .networks
-            .retain(|job, _| cluster.job(job).is_some_and(|job| !job.phase.is_over()));
         let is_staying = |node: &NodeId| self.is_staying(node, cluster, sessions);
         let mut under_replicated = BTreeSet::new();
         for job in cluster.open_jobs() {
@@ -206,8 +180,7 @@ impl Inputs {
             let uploads = uploads.filter(|id| self.lacks_stable_copy(id, round));
             under_replicated.extend(
                 pins.chain(uploads)
-                    .map(RepairSubject::Input)
-                    .chain(repairs.unpinned_network(job, cluster)),
+                    .map(RepairSubject::Input),
             );
         }
         // Keep a running repair only while its receiver stays, the copy is still needed, and the
@@ -283,7 +256,7 @@ impl Inputs {
     fn holders_of_subject(&self, subject: &RepairSubject) -> impl Iterator<Item = &NodeId> {
         let id = match subject {
             RepairSubject::Input(id) => Some(*id),
-            RepairSubject::Network { .. } | RepairSubject::JobFiles { .. } => None,
+            RepairSubject::JobFiles { .. } => None,
         };
         id.and_then(|id| self.holders.get(&id))
             .into_iter()

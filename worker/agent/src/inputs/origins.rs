@@ -1,27 +1,25 @@
 //! Creates an input (a content-addressed file list) from the origin that a spec names: local files,
-//! a bucket, the Hugging Face Hub or the coordinators.
+//! a bucket or the Hugging Face Hub.
 
-use std::fs;
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use convoy_client::inputs::run_on_thread;
-use convoy_client::{Endpoints, fetch_network, random_u64};
 use convoy_common::inputs::{Digest, InputKind};
 use convoy_common::job_kind::JobKind;
 use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};
 use convoy_data::stream::IndexPeer;
 use convoy_data::{DataSource, Delivery, path_identity};
-use convoy_files::{create_with_sha256, ensure_folder, sha256_of};
+use convoy_files::sha256_of;
 use convoy_inputs::{Claim, CodeFiles, FileList, Progress, digest_of};
 use convoy_packages::SharedLocks;
 use convoy_proto::v1;
 
+use super::Inputs;
 use super::members::Trust;
 use super::streaming::wait_for_store;
-use super::{Inputs, locked};
+use crate::migrations;
 
 const NO_DATA: &str = "the job spec has no [data] section";
 
@@ -136,43 +134,22 @@ impl Inputs {
         DataSource::new(spec, &self.context.spec_base_dir)
     }
 
-    /// Claims the network file with this hash. If it is not in the store, imports it from an older
-    /// build's `networks` folder or from the coordinators. Blocks.
-    pub(super) fn network_by_sha256(
-        &self,
-        sha256: &str,
-        progress: &Progress,
-    ) -> anyhow::Result<Claim> {
-        let cached = locked(&self.networks).get(sha256).copied();
-        if let Some(id) = cached {
-            let claim = self.store().claim(id)?;
-            let list = self.store().list(&id)?;
-            // A network's list has a single file, at index 0.
-            if let Some(list) = list
-                && let Ok(missing) = claim.reserve(&list, &[0], progress)
-                && missing.is_empty()
-            {
-                return Ok(claim);
-            }
-        }
-        let (stage, name) = ("fetching the model", ModelSpec::content_address(sha256));
-        let legacy_path = self.context.work_dir.join("networks").join(sha256);
-        let claim = if sha256_of(&legacy_path).is_ok_and(|actual| actual == sha256) {
-            self.store().import(&legacy_path, &name, stage, progress)?
-        } else {
-            ensure_folder(self.store().folder())?;
-            let path = self
-                .store()
-                .folder()
-                .join(format!("network-{:016x}", random_u64()));
-            progress.start_stage(stage, 0);
-            download_network(&self.context.endpoints, sha256, &path, progress)?;
-            let claim = self.store().import(&path, &name, stage, progress);
-            let _ = fs::remove_file(&path);
-            claim?
+    /// Imports the network file that a spec names by its hash, and that no node has.
+    fn network_by_sha256(&self, sha256: &str, progress: &Progress) -> anyhow::Result<Claim> {
+        let name = ModelSpec::content_address(sha256);
+        let import = |path: &Path| {
+            let claim = self.store().import(path, &name, "reading the model", progress)?;
+            Ok(claim)
         };
-        locked(&self.networks).insert(sha256.to_owned(), claim.id());
-        Ok(claim)
+        let Some(path) = &self.context.network_file else {
+            return migrations::import_network(&self.context, sha256, progress, import);
+        };
+        ensure!(
+            sha256_of(path)? == sha256,
+            "{} has changed since the run started; restore it, or start a new run",
+            path.display()
+        );
+        import(path)
     }
 
     fn pin_network(&self, spec: &JobSpec, progress: &Progress) -> anyhow::Result<Claim> {
@@ -305,52 +282,5 @@ impl Inputs {
         let mut spec = spec.clone();
         spec.resolve_paths(&self.context.spec_base_dir);
         spec
-    }
-}
-
-fn download_network(
-    coordinators: &Endpoints,
-    sha256: &str,
-    path: &Path,
-    progress: &Progress,
-) -> anyhow::Result<()> {
-    /// A coordinator may fail during the download; the others also have the file.
-    const MAX_ATTEMPTS: usize = 3;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let download = || {
-        create_with_sha256(path, sha256, |file| {
-            let mut writer = ProgressWriter { file, progress };
-            let fetched = runtime.block_on(fetch_network(coordinators, sha256, &mut writer));
-            fetched.map_err(io::Error::other)
-        })
-    };
-    // Only the error of the last attempt, after the loop, is returned.
-    for _ in 1..MAX_ATTEMPTS {
-        if download().is_ok() {
-            return Ok(());
-        }
-    }
-    download()?;
-    Ok(())
-}
-
-struct ProgressWriter<'a> {
-    file: &'a mut dyn Write,
-    progress: &'a Progress,
-}
-
-impl Write for ProgressWriter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
-        self.progress
-            .advance(written as u64)
-            .map_err(io::Error::other)?;
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
     }
 }

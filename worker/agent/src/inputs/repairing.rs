@@ -4,9 +4,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use convoy_client::inputs::run_on_thread;
 use convoy_common::diagnostic::Diagnostic;
-use convoy_common::inputs::{CopiedJobFiles, CopyCost, InputKind, Repair, RepairSubject};
+use convoy_common::inputs::{CopiedJobFiles, CopyCost, Repair, RepairSubject};
 use tokio::task::AbortHandle;
 
 use super::{Inputs, StagingTask, locked};
@@ -113,17 +112,6 @@ impl Inputs {
                     "stored a backup copy of a job's input files"
                 );
                 Ok(None)
-            }
-            RepairSubject::Network { job, sha256 } => {
-                let staging = self.staging_task(&job);
-                let (inputs, progress) = (Arc::clone(self), Arc::clone(&staging.progress));
-                let claim =
-                    run_on_thread(move || inputs.network_by_sha256(&sha256, &progress)).await?;
-                locked(&staging.proposed).insert(InputKind::Network, claim.id());
-                self.changed.notify_one();
-                // Never finish, so that the network's id (the proposed pin) stays in the reports
-                // until the leader withdraws the repair.
-                std::future::pending().await
             }
         }
     }

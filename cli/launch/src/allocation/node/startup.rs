@@ -211,6 +211,9 @@ fn start_agent(
         command.env("CONVOY_CACHE", folder);
     }
     command.envs(worker_settings(paths));
+    if let Some(file) = paths.network_file {
+        command.arg("--network-file").arg(file);
+    }
     if let Some(python) = paths.python {
         command.arg("--python").arg(python);
     }
