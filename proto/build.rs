@@ -51,6 +51,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".convoy.v1.Diagnostic.place")
         .boxed(".convoy.v1.JobView.diagnostic")
         .boxed(".convoy.v1.JobView.time")
+        .boxed(".convoy.v1.JobView.upload_note")
         .boxed(".convoy.v1.WorkerFailed.diagnostic")
         // `Bytes` lets Raft entries be passed around without copying.
         .bytes(".convoy.raft.v1")

@@ -4,8 +4,6 @@
 //! terminals. `Display` is for logs, and for the fields that have always held text.
 //!
 //! **Invariant:** programs decide by [`Diagnostic::code`] and [`Place`], never by the text.
-//! A few other texts are stored without a field for their meaning, and are still read: how an exit
-//! report's description and a rollback's reason begin, and [`crate::bucket::UploadNote`].
 
 mod code;
 mod limits;

@@ -21,7 +21,6 @@ use crate::sample_plan::{Batching, SamplePlan};
 use crate::skipped::SkippedSamples;
 use crate::spec::{ForkSpec, is_default};
 
-pub use recovery::RECOVERY_REASON;
 pub use sources::SourceDraws;
 
 /// One committed generation.
@@ -34,6 +33,9 @@ pub struct LedgerGeneration {
     pub start: StepIndex,
     /// Why the job rolled back, if this entry marks a rollback. Such a generation has no workers.
     pub restored: Option<String>,
+    /// Whether the rollback adopted a checkpoint after the cluster was recovered.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_recovery: bool,
     /// Steps known to be complete before the rollback.
     pub reached: Option<StepIndex>,
     /// The nodes of its members, sorted. Empty or incomplete where that was not recorded.

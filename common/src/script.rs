@@ -54,6 +54,15 @@ pub struct FileFingerprint {
     pub is_used: bool,
 }
 
+impl FileFingerprint {
+    /// Whether this is a build of a compiled module from outside the job's code. Two builds often
+    /// give the same results, so a worker lists each under a name of its own, without a digest.
+    #[must_use]
+    pub fn is_build(self) -> bool {
+        self.digest == 0 && !self.is_used
+    }
+}
+
 /// What the check of `convoy new` or `convoy validate` found out about a script.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ScriptReport {

@@ -132,9 +132,6 @@ impl ModelCluster {
             copies_address: String::new(),
             withheld: None,
             has_certificate: true,
-            accepts_large_messages: true,
-            newest_edition: 0,
-            detects_hangs: false,
         };
         self.apply(Command::RegisterNode {
             agent: Self::agent(node),

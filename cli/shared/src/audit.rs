@@ -45,6 +45,7 @@ fn parse_ledger(reply: v1::LedgerReply, spec: &JobSpec) -> Ledger {
         parent: Generation(record.parent),
         start: StepIndex(record.start_step),
         restored: record.restored,
+        is_recovery: record.is_recovery,
         reached: record.reached_step.map(StepIndex),
         nodes: record.nodes,
     };

@@ -54,6 +54,7 @@ pub use chaos::ChaosClient;
 pub use connection::Connection;
 pub use convoy_common::address::{CoordinatorAddress, InvalidAddress};
 pub use convoy_wire::scheduling::{parse_limits, parse_request};
+pub use convoy_wire::uploads::parse_upload_note;
 pub use coordinators::CoordinatorsClient;
 pub use endpoints::{DEFAULT_ADDRESS, Endpoints, InvalidEndpoints};
 pub use error::{ClientError, UnreachableError, is_connection_loss};

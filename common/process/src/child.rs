@@ -199,7 +199,7 @@ impl Child {
             Ok(status) => ExitDescription::from(status),
             Err(error) => ExitDescription {
                 success: false,
-                message: format!("ended with an unknown status: {error}"),
+                message: format!("unknown exit status: {error}"),
                 status: None,
             },
         };

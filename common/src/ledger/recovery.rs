@@ -9,11 +9,6 @@ use std::ops::Range;
 use super::Ledger;
 use crate::limits::MAX_EVALUATIONS;
 
-/// How the reason of a rollback begins if it adopted a checkpoint after the cluster was recovered.
-///
-/// **Boundary:** stored in journals and in buckets, so it must not change.
-pub const RECOVERY_REASON: &str = "the cluster was recovered";
-
 impl Ledger {
     /// The epochs whose records may be missing because of a recovery.
     pub(super) fn recovery_gaps(&self, steps_per_epoch: u64) -> Vec<Range<u64>> {
@@ -27,8 +22,7 @@ impl Ledger {
         for generation in self.generations.iter().rev() {
             retained_steps = retained_steps.min(generation.start);
             furthest_step = furthest_step.max(generation.reached.unwrap_or_default());
-            let reason = generation.restored.as_deref().unwrap_or_default();
-            if !reason.starts_with(RECOVERY_REASON) {
+            if !generation.is_recovery {
                 continue;
             }
             // The gap runs from the last recorded epoch to the adopted checkpoint. It excludes an

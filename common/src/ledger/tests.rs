@@ -11,6 +11,7 @@ fn generation(number: u64, parent: u64, start: u64) -> LedgerGeneration {
         parent: Generation(parent),
         start: StepIndex(start),
         restored: None,
+        is_recovery: false,
         reached: None,
         nodes: Vec::new(),
     }
@@ -244,9 +245,10 @@ fn pruned_epochs_count_as_proven() {
     assert!(findings(&pruned).contains("the end of epoch 0 is recorded 0 times"));
 }
 
-fn rollback_generation(number: u64, start: u64, reason: &str) -> LedgerGeneration {
+fn rollback_generation(number: u64, start: u64, is_recovery: bool) -> LedgerGeneration {
     LedgerGeneration {
-        restored: Some(reason.to_owned()),
+        restored: Some("a reason".to_owned()),
+        is_recovery,
         reached: Some(StepIndex(start)),
         ..generation(number, 1, start)
     }
@@ -260,7 +262,7 @@ fn recovered_ledger(epochs: u32, recorded: impl IntoIterator<Item = u32>) -> Led
         epochs,
         generations: vec![
             generation(1, 0, 0),
-            rollback_generation(1_003, 50, RECOVERY_REASON),
+            rollback_generation(1_003, 50, true),
         ],
         ends: recorded.into_iter().map(record).collect(),
         reached: StepIndex(u64::from(epochs) * 10),
@@ -318,7 +320,7 @@ fn each_recovery_loses_its_own_records() {
     let mut ledger = recovered_ledger(9, [0, 1, 4, 5, 8]);
     ledger
         .generations
-        .push(rollback_generation(2_005, 85, RECOVERY_REASON));
+        .push(rollback_generation(2_005, 85, true));
     assert_eq!(losses_and_violations(&ledger), (4, false));
 }
 

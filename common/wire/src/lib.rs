@@ -20,6 +20,7 @@ pub mod redirect;
 pub mod scheduling;
 pub mod sources;
 pub mod stacks;
+pub mod uploads;
 
 use std::time::Duration;
 

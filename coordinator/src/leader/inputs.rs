@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use convoy_common::ids::{JobId, NodeId};
 use convoy_common::inputs::{
-    Digest, InputOrders, InputReport, InputSource, StagingStatus, StagingView,
+    Digest, InputKind, InputOrders, InputReport, InputSource, StagingStatus, StagingView,
 };
 use convoy_state_machine::job::Job;
 use convoy_state_machine::time::MonotonicTime;
@@ -44,6 +44,8 @@ pub(super) struct Inputs {
     /// When each node last made progress staging or loading a job. The key `None` is for the job's
     /// pinner.
     last_progress: BTreeMap<JobId, BTreeMap<Option<NodeId>, MonotonicTime>>,
+    /// The kinds of input that each job uses. Cached, because they come from parsing its spec.
+    used_kinds: BTreeMap<JobId, Vec<InputKind>>,
     repairs: Repairs,
     unreported: UnreportedNodes,
     departures: BTreeMap<NodeId, Departure>,
@@ -157,6 +159,7 @@ impl Inputs {
         }
         let is_open = |job: &JobId| cluster.job(job).is_some_and(|job| !job.phase.is_over());
         self.last_progress.retain(|job, _| is_open(job));
+        self.used_kinds.retain(|job, _| is_open(job));
         self.last_held
             .retain(|node, _| cluster.node(node).is_some());
     }
@@ -245,7 +248,7 @@ impl<L: Log> Leader<L> {
             if staging.progress_counter != previous_counter {
                 self.inputs.record_progress(id, Some(node), now);
                 // Once the job's data are pinned, no node waits for the pinner.
-                if self.inputs.is_pinner(node, id) && orders::awaits_pin(job, &unpinned) {
+                if self.inputs.is_pinner(node, id) && self.inputs.awaits_pin(job, &unpinned) {
                     self.inputs.record_progress(id, None, now);
                 }
             }

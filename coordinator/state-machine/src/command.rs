@@ -17,6 +17,7 @@ mod resize;
 mod run_change;
 mod subject;
 
+use convoy_common::bucket::UploadNote;
 use convoy_common::accounts::AccountChange;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{
@@ -171,6 +172,8 @@ pub enum Command {
     /// Replaces a job's curves with the leader's, which has seen many more steps than
     /// [`Self::RecordProgress`] records. It is also accepted after the job has ended.
     RecordCurves { job: JobId, curves: JobCurves },
+    /// Records what the job's bucket has. It is also accepted after the job has ended.
+    RecordUpload { job: JobId, note: UploadNote },
     /// The first evaluation recorded for a job and step wins.
     RecordEvaluation { by: Fence, evaluation: Evaluation },
     /// The per-class results of the newest evaluation.
@@ -248,6 +251,9 @@ pub enum Command {
         /// The worker's numerics class, if the node is healthy but of another hardware kind.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         numerics: Option<NumericsClass>,
+        /// Whether the class differs because of the script's code.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        has_changed_code: bool,
     },
     /// A job continues from its saved state on hardware whose results are not bit-identical.
     MoveJob {

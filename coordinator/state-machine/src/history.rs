@@ -203,6 +203,7 @@ impl Job {
             parent: record.parent,
             start: record.start,
             restored: record.restored.clone(),
+            is_recovery: record.is_recovery,
             reached: record.reached,
             nodes: self.generation_nodes(record),
         };

@@ -18,6 +18,7 @@ mod worker;
 
 use std::collections::BTreeMap;
 
+use convoy_common::bucket::UploadNote;
 use convoy_common::accounts::Actor;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::goodput::TimeAccount;
@@ -181,6 +182,8 @@ pub struct Job {
     pub suspicion: Option<Suspicion>,
     /// Notes from users and tools; at most [`crate::limits::MAX_ANNOTATIONS`].
     pub annotations: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upload_note: Option<Box<UploadNote>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub times: JobTimes,
     /// For a job that continues others from a bucket, when the first of them was submitted.

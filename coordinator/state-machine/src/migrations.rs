@@ -12,3 +12,4 @@ mod features;
 pub(crate) mod holders;
 mod since;
 pub(crate) mod text;
+pub(crate) mod typed_fields;

@@ -78,15 +78,6 @@ pub struct NodeOffer {
     /// Whether its agent authenticated with a certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_certificate: bool,
-    /// Set only in what cluster version 8 stored, and never read.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accepts_large_messages: bool,
-    /// Only stored offers have it, and nothing reads it.
-    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
-    pub newest_edition: u32,
-    /// Set only in what cluster version 8 stored, and never read.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub detects_hangs: bool,
 }
 
 /// Slots in which the agent can't start a worker.

@@ -117,6 +117,9 @@ pub struct NodeExclusion {
     /// trains or is resumed, or the node's agent restarts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_temporary: bool,
+    /// Whether the node's code differs from that of the job or of its other workers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_changed_code: bool,
 }
 
 impl NodeExclusion {

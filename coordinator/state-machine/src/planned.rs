@@ -37,6 +37,7 @@ impl PlannedGeneration {
             nodes: Vec::new(),
             started: true,
             restored: None,
+            is_recovery: false,
             reached: None,
         }
     }

@@ -86,6 +86,9 @@ pub struct GenerationRecord {
     /// descends from it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<String>,
+    /// Whether the rollback adopted a checkpoint after the cluster was recovered.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_recovery: bool,
     /// For a rollback, the step that the job had reached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached: Option<StepIndex>,

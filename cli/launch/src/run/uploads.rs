@@ -11,7 +11,8 @@ use convoy_cli::formatting::one_line;
 use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_cli::{Interrupt, Interrupts, block_on, summary};
 use convoy_client::JobsClient;
-use convoy_common::bucket::{UploadNote, UploadedCheckpoint, is_bucket};
+use convoy_client::parse_upload_note;
+use convoy_common::bucket::{UploadedCheckpoint, is_bucket};
 use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::{Generation, JobId, StepIndex};
 
@@ -158,7 +159,7 @@ async fn poll(
             .context("the checkpoint was lost before it could be uploaded")?;
         let (generation, step) = (Generation(newest.generation), StepIndex(newest.step));
         let newest = UploadedCheckpoint::new(generation, step, is_finished);
-        let note = UploadNote::from_annotations(&view.annotations);
+        let note = view.upload_note.map(|note| parse_upload_note(*note));
         if let Some(note) = note.filter(|note| note.newest == newest) {
             screen.print_line(&one_line(&note.to_string()));
             return Ok(());

@@ -95,9 +95,6 @@ pub(in crate::api) fn agent_hello(message: v1::AgentReport) -> Result<AgentHello
             withheld: hello.withheld.and_then(withheld),
             // Set by the session from the caller's credentials.
             has_certificate: false,
-            accepts_large_messages: false,
-            newest_edition: 0,
-            detects_hangs: false,
         },
         allows_chaos: hello.allows_chaos,
         epoch: hello.epoch.map(ClusterEpoch),

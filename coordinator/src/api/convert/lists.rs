@@ -62,6 +62,7 @@ pub(in crate::api) fn ledger(ledger: JobLedger) -> v1::LedgerReply {
                 parent: generation.parent.0,
                 start_step: generation.start.0,
                 restored: generation.restored,
+                is_recovery: generation.is_recovery,
                 reached_step: generation.reached.map(|reached| reached.0),
                 nodes: generation.nodes,
             })

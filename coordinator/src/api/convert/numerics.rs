@@ -21,7 +21,7 @@ pub(super) fn excluded_nodes(view: &JobView) -> Vec<v1::BarredNode> {
     let convert = |exclusion: &NodeExclusion| v1::BarredNode {
         node_id: exclusion.node.to_string(),
         reason: exclusion.reason.clone(),
-        has_changed_code: view.changed_code_nodes.contains(&exclusion.node),
+        has_changed_code: exclusion.has_changed_code,
     };
     view.excluded_nodes.iter().map(convert).collect()
 }

@@ -16,6 +16,7 @@ use convoy_state_machine::job::{JobTimes, PhaseName};
 use convoy_state_machine::records::{ClassResult, Evaluation};
 use convoy_state_machine::retention::{best_checkpoint, best_step};
 use convoy_state_machine::view::{DataWait, RecoveryPoint, RingView, StallView, WorkerView};
+use convoy_wire::uploads::upload_note;
 use convoy_wire as common_wire;
 use convoy_wire::diagnostic::diagnostic;
 
@@ -229,6 +230,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         file_holders: view.file_holders.iter().map(file_holder).collect(),
         copied_node_ids: view.copied_nodes.iter().map(NodeId::to_string).collect(),
         warnings: view.warnings.clone(),
+        upload_note: view.upload_note.as_deref().map(upload_note).map(Box::new),
         upload_problem: view.upload_problem.as_ref().map(upload_problem),
         cannot_save: Some(view.cannot_save),
         recovery_point: view.recovery_point.map(recovery_point),

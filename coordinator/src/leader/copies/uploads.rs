@@ -70,7 +70,7 @@ pub(super) struct Uploads {
 struct BucketState {
     /// The note to commit next. A CLI command that waits for the upload returns when the note
     /// appears, so a job without workers first uploads all that it can.
-    note: Option<String>,
+    note: Option<UploadNote>,
     uploaded: Steps,
     /// The copies that their nodes could not read, and when to try each again.
     unreadable: BTreeMap<((Generation, StepIndex), NodeId), MonotonicTime>,
@@ -134,7 +134,7 @@ fn contains(steps: &Steps, (generation, step): (Generation, StepIndex)) -> bool 
 /// Whether the job has ended, and its committed note shows that nothing is left to upload.
 fn is_settled(job: &Job) -> bool {
     let is_noted = |newest| {
-        let note = UploadNote::from_annotations(&job.annotations);
+        let note = job.upload_note.as_ref();
         note.is_some_and(|note| note.is_complete(newest))
     };
     job.phase.is_over() && Summary::new(job).newest().is_none_or(is_noted)
@@ -197,7 +197,7 @@ impl BucketState {
     }
 
     /// The job's note, or `None` until its newest checkpoint is uploaded.
-    fn describe(&self, summary: &Summary, address: &str) -> Option<String> {
+    fn describe(&self, summary: &Summary, address: &str) -> Option<UploadNote> {
         let newest = summary.newest()?;
         let steps = summary.kept.keys().copied();
         let note = UploadNote {
@@ -205,7 +205,7 @@ impl BucketState {
             newest,
             missing_steps: Vec::from_iter(steps.filter(|step| !self.uploaded.contains_key(step))),
         };
-        (!note.missing_steps.contains(&newest.step.0)).then(|| note.to_string())
+        (!note.missing_steps.contains(&newest.step.0)).then_some(note)
     }
 
     /// The checkpoints to upload, most urgent first. A saved step always comes first. While the

@@ -169,15 +169,15 @@ impl Inputs {
             .filter_map(|node| source(node, sessions))
             .collect()
     }
-}
 
-/// Whether the nodes of `job` may be waiting for its pinner. `unpinned` also has the kinds of
-/// input that the job doesn't use.
-pub(super) fn awaits_pin(job: &Job, unpinned: &[InputKind]) -> bool {
-    let Ok(spec) = JobSpec::from_json(job.spec.json()) else {
-        return !unpinned.is_empty();
-    };
-    spec.input_kinds()
-        .iter()
-        .any(|kind| unpinned.contains(kind))
+    /// Whether the nodes of `job` may be waiting for its pinner. `unpinned` also has the kinds of
+    /// input that the job doesn't use.
+    pub(super) fn awaits_pin(&mut self, job: &Job, unpinned: &[InputKind]) -> bool {
+        let parse = || match JobSpec::from_json(job.spec.json()) {
+            Ok(spec) => spec.input_kinds(),
+            Err(_) => InputKind::ALL.to_vec(),
+        };
+        let used = self.used_kinds.entry(job.id.clone()).or_insert_with(parse);
+        used.iter().any(|kind| unpinned.contains(kind))
+    }
 }

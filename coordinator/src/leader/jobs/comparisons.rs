@@ -134,6 +134,7 @@ pub(super) fn exclude_incompatible(cx: &JobContext<'_>) -> Vec<Command> {
         };
         Some(Command::ExcludeNode {
             worker,
+            has_changed_code: changed_code.is_some(),
             reason: changed_code
                 .unwrap_or_else(|| other_kind.diagnostic(job))
                 .to_string(),
@@ -305,6 +306,7 @@ impl LiveJob {
                     worker,
                     reason,
                     numerics: None,
+                    has_changed_code: false,
                 });
             }
         }

@@ -2,7 +2,7 @@
 
 use convoy_common::ids::{StepIndex, WorkerId};
 use convoy_common::script::{CHANGED_CODE_ANNOTATION, FileFingerprint, ScriptFingerprint};
-use convoy_state_machine::Command;
+use convoy_state_machine::{Command, changed_code};
 use convoy_state_machine::job::PhaseName;
 use convoy_state_machine::numerics::NumericsClass;
 
@@ -197,9 +197,28 @@ fn node_that_was_excluded_for_its_code_is_used_once_no_worker_is_left() {
     let exclusion = Command::ExcludeNode {
         worker: fleet.job().worker_ref(WorkerId(0)).unwrap(),
         reason: "it can't join the others".to_owned(),
-        numerics: Some(script(1, 2)),
-    };
+        numerics: Some(script(1, 2)), has_changed_code: true,
+};
     fleet.fixture.change(exclusion, None).unwrap();
     fleet.advance_s(15);
     assert_eq!(fleet.training_node(), Some("old"));
+}
+
+#[test]
+fn node_that_was_excluded_for_its_hardware_gets_no_warning_about_its_code() {
+    for has_changed_code in [false, true] {
+        // The job has accepted an edit, which a node with another CPU has too.
+        let fleet = resumed_as(script(1, 2));
+        let exclusion = Command::ExcludeNode {
+            worker: fleet.job().worker_ref(WorkerId(0)).unwrap(),
+            reason: "it computes other bits".to_owned(),
+            numerics: Some(with(script(2, 2), |script| script.cpu_model = 1)),
+            has_changed_code,
+        };
+        let mut cluster = fleet.fixture.leader.cluster.clone();
+        cluster.apply(exclusion).unwrap();
+        let mut warnings = changed_code::warnings(cluster.job(&fleet.job().id).unwrap());
+        let is_blamed = warnings.any(|warning| warning == "it computes other bits");
+        assert_eq!(is_blamed, has_changed_code);
+    }
 }

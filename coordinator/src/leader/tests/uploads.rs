@@ -30,7 +30,7 @@ fn synced(steps: &[u64]) -> SyncedBucket {
     }
 }
 
-/// Answers the next order. Returns the job's warning and annotation.
+/// Answers the next order. Returns the job's warning and note.
 fn answer(fixture: &mut Fixture<InMemoryLog>, result: SyncResult) -> [Option<String>; 2] {
     fixture.advance_ms(30_000, &[]);
     assert!(fixture.take_agent_directives().iter().any(is_order));
@@ -39,7 +39,7 @@ fn answer(fixture: &mut Fixture<InMemoryLog>, result: SyncResult) -> [Option<Str
     let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
     [
         fixture.leader.bucket_warning(job),
-        job.annotations.get("uploaded").cloned(),
+        job.upload_note.as_ref().map(ToString::to_string),
     ]
 }
 

@@ -22,7 +22,7 @@ impl Cluster {
             // Workers that still hold a slot never reported their exit.
             let workers = run.slot_holders().map(|(_, _, worker)| worker.clone());
             for worker in workers.collect::<Vec<WorkerRef>>() {
-                run.mark_exited(&worker, "ended with its run".to_owned());
+                run.mark_exited(&worker, "it was stopped with its run".to_owned());
             }
             // A run does not record when it ended, so use the time of its last event.
             let mut ended_unix_ms = None;
@@ -42,6 +42,7 @@ impl Cluster {
         if self.jobs.get(&job.id).is_some() {
             return;
         }
+        crate::migrations::typed_fields::migrate_job(&mut job);
         self.newest_job += 1;
         job.number = self.newest_job;
         if !job.phase.is_over() {

@@ -59,6 +59,7 @@ pub(super) fn continue_from(job: &mut Job, record: JobRecord) {
         released: Some(reason.clone()),
         is_slow: false,
         has_lost_node: false,
+        is_stopped_with_run: false,
         interrupted_starts: 0,
         restart_reason: None,
     };

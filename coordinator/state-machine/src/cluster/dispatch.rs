@@ -33,6 +33,7 @@ impl Cluster {
             } => self.resume_job(&job, from_start, may_move),
             Command::RemoveJob { job, models } => self.remove_job(&job, models),
             Command::AnnotateJob { job, key, value } => self.annotate_job(&job, key, value),
+            Command::RecordUpload { job, note } => self.record_upload(&job, note),
             Command::RecordCurves { job, curves } => self.record_curves(&job, curves),
             Command::RecordHangs { job, hangs } => self.record_hangs(&job, hangs),
             Command::PinInputs { job, pins } => self.pin_inputs(&job, pins),
@@ -111,7 +112,8 @@ impl Cluster {
                 worker,
                 reason,
                 numerics,
-            } => self.exclude_node(&worker, reason, numerics),
+                has_changed_code,
+            } => self.exclude_node(&worker, reason, numerics, has_changed_code),
             Command::MoveJob {
                 job,
                 current,

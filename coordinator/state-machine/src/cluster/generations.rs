@@ -50,6 +50,7 @@ impl Cluster {
             nodes: Vec::new(),
             started: false,
             restored: None,
+            is_recovery: false,
             reached: None,
         };
         add_generation(job, formed);
@@ -159,6 +160,7 @@ pub(super) fn roll_back(
         nodes: Vec::new(),
         started: true,
         restored: Some(truncate_reason(reason)),
+        is_recovery: false,
         reached: Some(reached),
     };
     add_generation(job, rollback);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use convoy_common::bucket::UploadNote;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{Generation, JobId, StepIndex};
 use convoy_common::scheduling::JobRequest;
@@ -85,6 +86,16 @@ impl Cluster {
             });
         }
         self.job_mut(id)?.annotations.insert(key, value);
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn record_upload(&mut self, id: &JobId, note: UploadNote) -> CommandResult {
+        // Views show it as an annotation.
+        TextField::AnnotationValue.check(&note.to_string())?;
+        if self.require_job(id)?.upload_note.as_deref() == Some(&note) {
+            return Ok(Outcome::Unchanged);
+        }
+        self.job_mut(id)?.upload_note = Some(Box::new(note));
         Ok(Outcome::Done)
     }
 
@@ -217,6 +228,7 @@ pub(super) fn new_job(
         member_losses: None,
         suspicion: None,
         annotations: BTreeMap::new(),
+        upload_note: None,
         times: JobTimes::default(),
         began_unix_ms: None,
         curve: Curve::default(),

@@ -21,6 +21,7 @@ impl Cluster {
         worker: &WorkerRef,
         reason: String,
         numerics: Option<NumericsClass>,
+        has_changed_code: bool,
     ) -> CommandResult {
         let (job, assigned) = self.current_worker(worker)?;
         let node = assigned.node.clone();
@@ -54,6 +55,7 @@ impl Cluster {
             reason,
             numerics,
             is_temporary: false,
+            has_changed_code,
         });
         if exclusions.len() > MAX_EXCLUDED_NODES {
             exclusions.remove(0);

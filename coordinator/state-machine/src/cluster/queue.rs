@@ -156,6 +156,7 @@ impl Cluster {
             reason: reason.clone(),
             numerics: None,
             is_temporary: true,
+            has_changed_code: false,
         });
         self.job_mut(&requeue.job)?.excluded_nodes.extend(avoided);
         Ok(Outcome::Done)

@@ -9,7 +9,6 @@ use convoy_common::ids::{
     ClusterEpoch, Generation, Incarnation, JobId, NodeId, StepIndex, WorkerRef,
 };
 use convoy_common::job_kind::JobKind;
-use convoy_common::ledger::RECOVERY_REASON;
 use convoy_common::owner::OwnerToken;
 use serde::{Deserialize, Serialize};
 
@@ -108,7 +107,7 @@ impl Cluster {
     fn end_workers(&mut self) {
         let holders = self.slot_holders().map(|(_, _, worker)| worker.clone());
         for worker in holders.collect::<Vec<WorkerRef>>() {
-            self.mark_exited(&worker, "ended as the cluster was recovered".to_owned());
+            self.mark_exited(&worker, "it was lost when the cluster was recovered".to_owned());
             let job = self.jobs.get_mut(&worker.job);
             if let Some(assigned) = job.and_then(|job| job.workers.get_mut(&worker.worker)) {
                 // Ignore the worker's reports, and don't count its exit against the job.
@@ -169,15 +168,20 @@ impl Cluster {
         }
         check_attempt(job, attempt)?;
         let reason = format!(
-            "{RECOVERY_REASON}, and node {} has a checkpoint that is newer than the recovered state",
+            "the cluster was recovered, and node {} has a checkpoint that is newer than the \
+             recovered state",
             agent.node
         );
         found.key.folder.clone_from(&folder);
         found.manifest_written = true;
         found.holders = vec![Holder::complete(agent.node, folder)];
+        let marks_recovery = self.version >= ClusterVersion::TYPED_FIELDS;
         let job = self.job_mut(id)?;
         job.add_adopted(found);
         let rollback = roll_back(job, attempt, (generation, step), reason);
+        if let Some(record) = job.generations.last_mut() {
+            record.is_recovery = marks_recovery;
+        }
         Ok(Outcome::Formed(rollback))
     }
 }
@@ -240,6 +244,7 @@ impl Job {
                 nodes: Vec::new(),
                 started: true,
                 restored: None,
+                is_recovery: false,
                 reached: None,
             };
             self.generations.insert(index, placeholder);

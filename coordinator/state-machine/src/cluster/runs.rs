@@ -35,10 +35,7 @@ impl Cluster {
                 job.runs.master_port = Some(port);
                 Ok(Outcome::Done)
             }
-            RunChange::Stop => {
-                job.evict_all(ExitReport::STOPPED);
-                Ok(Outcome::Done)
-            }
+            RunChange::Stop => self.stop_run(id),
             RunChange::Restart { reason } => self.restart_command(id, &reason),
             RunChange::Fail {
                 reason,
@@ -50,6 +47,16 @@ impl Cluster {
             }
             RunChange::Finish => self.finish_command(id),
         }
+    }
+
+    fn stop_run(&mut self, id: &JobId) -> CommandResult {
+        let marks_workers = self.version >= ClusterVersion::TYPED_FIELDS;
+        let job = self.job_mut(id)?;
+        for worker in job.workers.values_mut().filter(|worker| worker.is_live()) {
+            worker.is_stopped_with_run = marks_workers;
+        }
+        job.evict_all("stopped, as another worker failed");
+        Ok(Outcome::Done)
     }
 
     fn finish_command(&mut self, id: &JobId) -> CommandResult {

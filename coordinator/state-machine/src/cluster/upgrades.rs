@@ -5,7 +5,7 @@ use convoy_common::ids::ReplicaId;
 use super::Cluster;
 use crate::command::{Command, CommandResult, Outcome};
 use crate::limits::MAX_REPLICAS;
-use crate::migrations::holders;
+use crate::migrations::{holders, typed_fields};
 use crate::rejection::Rejection;
 use crate::replica::Replica;
 use crate::text::TextField;
@@ -60,8 +60,13 @@ impl Cluster {
                 }
             }
         }
+        if enables(ClusterVersion::TYPED_FIELDS) {
+            for id in Vec::from_iter(self.jobs().map(|job| job.id.clone())) {
+                self.jobs.update(&id, typed_fields::migrate_job);
+            }
+        }
         self.version = version;
-        if enables(ClusterVersion::STORAGE_LIMITS) {
+        if enables(ClusterVersion::STORAGE_LIMITS) || enables(ClusterVersion::TYPED_FIELDS) {
             self.measure_all_jobs();
         }
         self.end_quotas_of_revoked_users();

@@ -93,6 +93,7 @@ impl Cluster {
             released: None,
             is_slow: false,
             has_lost_node: false,
+            is_stopped_with_run: false,
             interrupted_starts,
             restart_reason: None,
         };

@@ -25,6 +25,7 @@ impl Command {
             | Self::RemoveJob { .. }
             | Self::RecordProgress { .. }
             | Self::RecordCurves { .. }
+            | Self::RecordUpload { .. }
             | Self::RecordVerified { .. }
             | Self::RecordClasses { .. }
             | Self::AdvanceWebhook { .. }

@@ -76,6 +76,7 @@ impl Command {
             | Self::EndLongWait { job }
             | Self::RecordStall { job, .. }
             | Self::RecordCurves { job, .. }
+            | Self::RecordUpload { job, .. }
             | Self::RecordHangs { job, .. }
             | Self::FinishJob { job, .. }
             | Self::FailJob { job, .. } => Some(job),

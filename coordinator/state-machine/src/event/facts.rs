@@ -34,6 +34,7 @@ macro_rules! no_event {
             | Command::RestartWorker { .. }
             | Command::RecordProgress { .. }
             | Command::RecordCurves { .. }
+            | Command::RecordUpload { .. }
             | Command::RecordVerified { .. }
             | Command::RecordClasses { .. }
             | Command::CommitCheckpoint { .. }

@@ -28,9 +28,6 @@ pub struct ExitReport {
 }
 
 impl ExitReport {
-    /// How the description begins if the leader stopped a command's worker. Stored in journals.
-    pub(crate) const STOPPED: &str = "stopped, as another worker failed";
-
     /// The reported cause or, for old reports, one inferred from the description.
     #[must_use]
     pub fn cause(&self) -> ExitCause {

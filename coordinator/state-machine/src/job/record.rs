@@ -42,7 +42,7 @@ pub struct JobRecord {
     /// names in the job's folder show which inputs exist.
     #[serde(default, skip_serializing_if = "Pins::is_empty")]
     pub inputs: Pins,
-    generations: Vec<GenerationRecord>,
+    pub(crate) generations: Vec<GenerationRecord>,
     evaluations: Vec<Evaluation>,
     forgotten_epochs: u32,
     numerics: Option<NumericsClass>,

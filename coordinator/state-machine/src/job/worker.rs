@@ -37,6 +37,9 @@ pub struct AssignedWorker {
     /// The worker's node or agent was lost while the worker held its slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_lost_node: bool,
+    /// The leader evicted this worker of a command, because another one failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopped_with_run: bool,
     /// How many earlier incarnations have lost their node since this worker last joined a
     /// generation. They are not counted in `failed_starts`.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -337,8 +337,8 @@ fn reported(subject: &str, failure: &Diagnostic) -> Diagnostic {
 
 fn exit_failure(job: &Job, worker: WorkerId, exit_report: &ExitReport) -> Diagnostic {
     let (label, description) = (worker_label(job, worker), &exit_report.description);
-    let has_verb = exit_report.pid == 0 || description.starts_with("ended");
-    let mut text = match has_verb {
+    // Of a process that never started, the description says what happened instead.
+    let mut text = match exit_report.pid == 0 {
         true => format!("{label} {description}"),
         false => format!("{label} ended: {description}"),
     };

@@ -13,11 +13,7 @@ use convoy_common::script::{CHANGED_CODE_ANNOTATION, ScriptFingerprint};
 use convoy_common::units::short_list;
 
 use crate::job::Job;
-use crate::numerics::{NodeExclusion, NumericsClass};
-
-/// A worker lists each compiled module from outside the job's code as an unused file with a name
-/// such as `fast.so (build DIGEST)`.
-const BUILD_MARKER: &str = " (build ";
+use crate::numerics::NumericsClass;
 
 /// Names the files that are in both classes but have different contents. Files that only one class
 /// has are ignored, because workers of one job may import different modules, for example when only
@@ -75,8 +71,8 @@ fn differing_builds(before: &NumericsClass, now: &NumericsClass) -> Option<Strin
 }
 
 fn builds(script: &ScriptFingerprint) -> BTreeSet<&str> {
-    let names = script.files.keys().map(String::as_str);
-    names.filter(|name| name.contains(BUILD_MARKER)).collect()
+    let builds = script.files.iter().filter(|(_, file)| file.is_build());
+    builds.map(|(name, _)| name.as_str()).collect()
 }
 
 /// Formats a short list of the file names, starting with the files that the script uses.
@@ -217,27 +213,13 @@ pub fn with_original_files(job: &Job, kind: &NumericsClass) -> NumericsClass {
     kind
 }
 
-/// The exclusions of nodes whose code differs from that of the job or of its other workers.
-fn exclusions(job: &Job) -> impl Iterator<Item = &NodeExclusion> {
-    job.excluded_nodes.iter().filter(|exclusion| {
-        let Some((own, class)) = job.numerics.as_ref().zip(exclusion.numerics.as_ref()) else {
-            return false;
-        };
-        // Only its files can exclude a node that computes the same bits.
-        let has_same_bits = class.script.is_some() && class.matches(own);
-        has_same_bits || (is_same_platform(own, class) && changed_files(own, class).is_some())
-    })
-}
-
-pub(crate) fn excluded_nodes(job: &Job) -> BTreeSet<NodeId> {
-    exclusions(job).map(|entry| entry.node.clone()).collect()
-}
-
 /// The job's warnings about changed code: why the first node was rejected for its code, and which
 /// changes the job has accepted.
-pub(crate) fn warnings(job: &Job) -> impl Iterator<Item = String> {
-    let first = exclusions(job).next().filter(|_| !job.phase.is_over());
-    let rejected = first.map(|exclusion| &exclusion.reason);
+pub fn warnings(job: &Job) -> impl Iterator<Item = String> {
+    let mut exclusions = job.excluded_nodes.iter();
+    let first = exclusions.find(|exclusion| exclusion.has_changed_code);
+    let rejected = first.filter(|_| !job.phase.is_over());
+    let rejected = rejected.map(|exclusion| &exclusion.reason);
     let accepted = job.annotations.get(CHANGED_CODE_ANNOTATION);
     rejected.into_iter().chain(accepted).cloned()
 }

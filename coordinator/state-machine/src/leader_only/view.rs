@@ -18,7 +18,7 @@ mod workers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use convoy_common::bucket::UploadProblem;
+use convoy_common::bucket::{UPLOADED_ANNOTATION, UploadNote, UploadProblem};
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::{EpochIndex, Generation, JobId, NodeId, StepIndex, UserName, WorkerId};
@@ -102,8 +102,6 @@ pub struct JobView {
     pub annotations: BTreeMap<String, String>,
     /// Oldest first.
     pub excluded_nodes: Vec<NodeExclusion>,
-    /// The excluded nodes whose code differs.
-    pub changed_code_nodes: BTreeSet<NodeId>,
     /// Why the job was rolled back to a checkpoint. Set until its workers form a new generation.
     pub rollback_reason: Option<String>,
     /// See [`Job::comparable_until`].
@@ -114,6 +112,7 @@ pub struct JobView {
     pub warnings: Vec<String>,
     /// Whether a worker can't write a checkpoint.
     pub cannot_save: bool,
+    pub upload_note: Option<Box<UploadNote>>,
     pub upload_problem: Option<UploadProblem>,
     pub recovery_point: Option<RecoveryPoint>,
     /// See [`Job::lost_checkpoints`].
@@ -238,9 +237,8 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
             .map_or_else(Vec::new, |results| results.classes.clone()),
         not_finite_steps: job.not_finite_steps.clone(),
         checkpoints: written_checkpoints(job),
-        annotations: job.annotations.clone(),
+        annotations: shown_annotations(job),
         excluded_nodes: job.excluded_nodes.clone(),
-        changed_code_nodes: crate::changed_code::excluded_nodes(job),
         repeated_breaks: live
             .repeated_breaks
             .filter(|_| !job.phase.is_over())
@@ -250,6 +248,7 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         is_untrained_continuation: job.is_untrained_continuation(),
         warnings,
         cannot_save: !job.phase.is_over() && !live.write_errors.is_empty(),
+        upload_note: job.upload_note.clone(),
         upload_problem: live.upload_problem.cloned(),
         recovery_point: RecoveryPoint::new(job, live.uploaded),
         lost_checkpoints: job.lost_checkpoints(),
@@ -258,6 +257,14 @@ pub fn job_view(cluster: &Cluster, job: &Job, live: LiveState<'_>) -> JobView {
         file_holders: job.file_holders(cluster),
         copied_nodes: job.copied_nodes(cluster),
     }
+}
+
+fn shown_annotations(job: &Job) -> BTreeMap<String, String> {
+    let mut annotations = job.annotations.clone();
+    if let Some(note) = &job.upload_note {
+        annotations.insert(UPLOADED_ANNOTATION.to_owned(), note.to_string());
+    }
+    annotations
 }
 
 fn written_checkpoints(job: &Job) -> Vec<Checkpoint> {

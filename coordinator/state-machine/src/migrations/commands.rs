@@ -2,6 +2,7 @@
 
 use convoy_common::goodput::Waits;
 
+use super::typed_fields;
 use crate::command::Command;
 use crate::node::NodeOffer;
 use crate::records::Progress;
@@ -23,9 +24,14 @@ pub(crate) fn migrate(command: &mut Command, version: ClusterVersion) -> Result<
     }
     if let Command::SubmitJob { spec, .. } = command
         && let Some(record) = &mut spec.continues
-        && version < ClusterVersion::INHERITED_INPUTS
     {
-        record.inputs.clear();
+        if version < ClusterVersion::INHERITED_INPUTS {
+            record.inputs.clear();
+        }
+        // An earlier release may have written the record.
+        if version >= ClusterVersion::TYPED_FIELDS {
+            typed_fields::mark_recoveries(&mut record.generations);
+        }
     }
     Ok(())
 }
@@ -34,11 +40,6 @@ fn migrate_offer(offer: &mut NodeOffer, version: ClusterVersion) {
     if version < ClusterVersion::OFFER_UPDATES {
         offer.copies_address.clear();
         offer.withheld = None;
-    }
-    if version < ClusterVersion::AGENT_CAPABILITIES {
-        offer.accepts_large_messages = false;
-        offer.newest_edition = 0;
-        offer.detects_hangs = false;
     }
 }
 

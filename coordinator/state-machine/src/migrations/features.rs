@@ -162,8 +162,6 @@ impl ClusterVersion {
 impl ClusterVersion {
     /// A command whose workers did not start can return to the queue, even if it is not resumable.
     pub(crate) const REQUEUED_COMMANDS: Self = Self(8);
-    /// A node's offer lists what its agent supports.
-    pub(crate) const AGENT_CAPABILITIES: Self = Self(8);
     /// Jobs record their size. Users have limits on open jobs and on their bytes, and ended jobs
     /// are also dropped by size.
     pub(crate) const STORAGE_LIMITS: Self = Self(8);
@@ -179,12 +177,11 @@ impl ClusterVersion {
     pub(crate) const SLOT_EVENTS: Self = Self(8);
     /// A failed job records its diagnostic beside the text of its reason.
     pub(crate) const FAILURE_DIAGNOSTICS: Self = Self(8);
-    /// A script can have a `python.edition`, and a node's offer names the newest that it knows.
+    /// A script can have a `python.edition`.
     pub(crate) const EDITIONS: Self = Self(8);
     /// A fork can have other batches than its parent.
     pub(crate) const BATCH_CHANGES: Self = Self(8);
-    /// Jobs can learn their timeouts, commands can be watched, and a node's offer says whether its
-    /// agent knows that.
+    /// Jobs can learn their timeouts, and commands can be watched.
     pub(crate) const LEARNED_TIMEOUTS: Self = Self(8);
     /// Jobs and the usage history record lost time by cause.
     pub(crate) const LOST_TIME: Self = Self(8);
@@ -202,4 +199,7 @@ impl ClusterVersion {
     pub(crate) const REPLACED_WORKERS: Self = Self(9);
     /// An unusable disk is an exit cause.
     pub(crate) const DISK_EXITS: Self = Self(9);
+    /// Uploads, recoveries, changed code and the workers of a stopped run have fields beside their
+    /// text.
+    pub(crate) const TYPED_FIELDS: Self = Self(9);
 }

@@ -21,6 +21,11 @@ impl Command {
 
             // Version 9.
             Self::RecordCurves { .. } => ClusterVersion::RECORDED_CURVES,
+            Self::RecordUpload { .. }
+            | Self::ExcludeNode {
+                has_changed_code: true,
+                ..
+            } => ClusterVersion::TYPED_FIELDS,
             Self::WorkerEnded { exit_report, .. }
                 if exit_report.cause == Some(ExitCause::DiskUnusable) =>
             {

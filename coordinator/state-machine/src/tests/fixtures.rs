@@ -195,9 +195,6 @@ pub(super) fn agent(name: &str, incarnation: u64) -> AgentRef {
 pub(super) fn offer(slots: u32) -> NodeOffer {
     NodeOffer {
         has_certificate: false,
-        accepts_large_messages: false,
-        newest_edition: 0,
-        detects_hangs: false,
         slots,
         advertised_host: "127.0.0.1".to_owned(),
         labels: BTreeMap::from([("rack".to_owned(), "r1".to_owned())]),

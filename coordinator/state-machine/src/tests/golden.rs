@@ -213,7 +213,7 @@ fn command_samples() -> Vec<Command> {
         vec![super::continuations::submit()],
         super::accounts::rotation_commands(),
         vec![super::not_finite::record(0, 3)],
-        vec![samples::record_curves()],
+        vec![samples::record_curves(), samples::record_upload()],
         super::notifications::commands(),
         vec![portable::accepted_code()],
         vec![super::file_copies::copied("a", Some("b"))],

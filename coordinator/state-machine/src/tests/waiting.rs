@@ -110,20 +110,9 @@ fn large_specs_fill_all_slots_of_a_small_node() {
     }
 }
 
-fn register_with_edition(name: &str, newest_edition: u32) -> Command {
-    let offer = NodeOffer {
-        newest_edition,
-        ..offer(1)
-    };
-    let agent = agent(name, 1);
-    Command::RegisterNode { agent, offer }
-}
-
 #[test]
 fn released_cluster_version_stores_no_edition() {
     let mut cluster = Cluster::at_version(ClusterVersion(7));
-    cluster.apply(register_with_edition("a", 2)).unwrap();
-    assert_eq!(cluster.node(&node("a")).unwrap().offer, offer(1));
     let submitted = cluster.apply(submission(&with_edition(&spec(), 2)));
     assert!(matches!(
         submitted,

@@ -333,6 +333,7 @@ fn reporting_worker(command: &Command) -> Option<&WorkerRef> {
         | Command::EndLongWait { .. }
         | Command::RecordStall { .. }
         | Command::RecordCurves { .. }
+        | Command::RecordUpload { .. }
         | Command::RecordHangs { .. }
         | Command::ChangeRun { .. }
         | Command::SetLimits { .. }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::ensure;
 use convoy_cli::failure;
 use convoy_client::{EventReader, EventsFrom};
-use convoy_common::bucket::{UploadNote, UploadedCheckpoint};
+use convoy_client::parse_upload_note;
+use convoy_common::bucket::{UploadedCheckpoint};
 use convoy_common::ids::{Generation, JobId, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_documents::scenario::{Action, Scenario};
@@ -82,7 +83,7 @@ impl ChaosDriver {
             UPLOAD_TIMEOUT,
             async || {
                 let view = self.jobs.describe(job).await?;
-                let note = UploadNote::from_annotations(&view.annotations);
+                let note = view.upload_note.map(|note| parse_upload_note(*note));
                 Ok(note.filter(|note| note.is_complete(model)).map(drop))
             },
         )

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use convoy_common::bucket::{MAX_RECORD_BYTES, UPLOADED_ANNOTATION};
+use convoy_common::bucket::MAX_RECORD_BYTES;
 use convoy_common::ids::NodeId;
 use convoy_common::redaction::masked_spec;
 use convoy_state_machine::Command;
@@ -93,8 +93,8 @@ impl<L: Log> Leader<L> {
         Some(Vec::from_iter(delaying.map(|(node, _)| node.clone())))
     }
 
-    /// Sends the job's next upload order, and commits its pending note (the annotation that reports
-    /// upload progress). Returns `None` if no order is sent.
+    /// Sends the job's next upload order, and commits its pending note. Returns `None` if no order
+    /// is sent.
     fn order_upload(&mut self, number: u64) -> Option<()> {
         let Uploads { planner, jobs, .. } = &mut self.copies.uploads;
         let Some(job) = self
@@ -112,12 +112,10 @@ impl<L: Log> Leader<L> {
         let task = state.next_task(job, &summary, &self.sessions, self.clock.now());
         // A job that still has workers publishes its note at once. One without workers waits until
         // there is nothing more to upload, because the note ends the CLI's wait.
-        if (task.is_none() || !job.busy_nodes().is_empty()) && state.note.is_some() {
-            let command = Command::AnnotateJob {
-                job: job.id.clone(),
-                key: UPLOADED_ANNOTATION.to_owned(),
-                value: state.note.take(),
-            };
+        let is_due = task.is_none() || !job.busy_nodes().is_empty();
+        if let Some(note) = state.note.take_if(|_| is_due) {
+            let job = job.id.clone();
+            let command = Command::RecordUpload { job, note };
             self.proposals.propose(command, Waiter::Nobody);
         }
         let Some((checkpoint, nodes)) = task else {

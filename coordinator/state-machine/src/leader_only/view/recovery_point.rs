@@ -1,6 +1,5 @@
 //! Computes the step that a job would roll back to if all of its workers were lost now.
 
-use convoy_common::bucket::UploadNote;
 use convoy_common::ids::{Generation, StepIndex};
 
 use crate::job::Job;
@@ -39,8 +38,7 @@ impl RecoveryPoint {
 /// The newest step that the replicated state shows to be in the bucket. This includes checkpoints
 /// inherited from an earlier job that this one continues, which are in that job's folder.
 fn known_in_bucket(job: &Job) -> Option<StepIndex> {
-    let note = UploadNote::from_annotations(&job.annotations);
-    let uploaded = note.map(|note| note.newest.step);
+    let uploaded = job.upload_note.as_ref().map(|note| note.newest.step);
     let inherited = job.checkpoints.iter().filter(|entry| {
         let generation = job.generation(entry.key.generation);
         generation.is_some_and(GenerationRecord::is_inherited)

@@ -17,6 +17,13 @@ use crate::{Cluster, CommandResult, Envelope};
 
 const LAST_RELEASED: ClusterVersion = ClusterVersion(8);
 
+/// Released fields that nothing uses any more. They are ignored where they are stored.
+const DROPPED_FIELDS: [&str; 3] = [
+    "NodeOffer.accepts_large_messages",
+    "NodeOffer.detects_hangs",
+    "NodeOffer.newest_edition",
+];
+
 /// Reads the lines of a file in `golden/released`. For a release, writes `current` to it first.
 #[expect(
     clippy::disallowed_methods,
@@ -78,7 +85,8 @@ fn new_field_or_variant_needs_a_new_cluster_version() {
         stored_names::<MemoryLimit>(),
     ];
     let current = BTreeSet::from_iter(names.into_iter().flatten());
-    let released = released_lines("names.txt", &current);
+    let mut released = released_lines("names.txt", &current);
+    released.retain(|name| !DROPPED_FIELDS.contains(&name.as_str()));
     assert_nothing_removed(&released, &current);
     if ClusterVersion::NEWEST == LAST_RELEASED {
         assert_nothing_added(&released, &current);

@@ -1,5 +1,6 @@
 //! Golden-file samples of commands, outcomes and cluster states.
 
+use convoy_common::bucket::{UploadNote, UploadedCheckpoint};
 use convoy_common::goodput::{ReferenceRate, TimeAccount, TimeSpent};
 use convoy_common::ids::{Generation, JobId, ReplicaId, SlotIndex, StepIndex, WorkerId};
 
@@ -130,8 +131,8 @@ pub(super) fn elastic_commands() -> Vec<Command> {
         Command::ExcludeNode {
             worker: worker(&id, 1, 2),
             reason: "other bits".to_owned(),
-            numerics: None,
-        },
+            numerics: None, has_changed_code: false,
+},
         Command::AttemptFailed {
             job: id.clone(),
             attempt: attempt(2),
@@ -224,6 +225,16 @@ pub(super) fn record_curves() -> Command {
     };
     let job = job("digits-1");
     Command::RecordCurves { job, curves }
+}
+
+pub(super) fn record_upload() -> Command {
+    let note = UploadNote {
+        address: "s3://b/digits-1".to_owned(),
+        newest: UploadedCheckpoint::new(Generation(3), StepIndex(120), false),
+        missing_steps: vec![30],
+    };
+    let job = job("digits-1");
+    Command::RecordUpload { job, note }
 }
 
 /// A client's command with a timestamp.
@@ -339,8 +350,8 @@ pub(super) fn elastic_state() -> Cluster {
     scenario.apply_ok(Command::ExcludeNode {
         worker: worker(&scenario.id, 1, 4),
         reason: "other bits".to_owned(),
-        numerics: None,
-    });
+        numerics: None, has_changed_code: false,
+});
     scenario.apply_ok(Command::AttemptFailed {
         job: scenario.id.clone(),
         attempt: attempt(4),
