@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn address_is_sent_under_a_key_that_older_builds_reject() {
+    fn address_is_stored_under_a_key_of_its_own() {
         let json = parse("s3://b/runs").unwrap().to_json().unwrap();
         assert!(json.contains(r#""bucket":"s3://b/runs""#), "{json}");
         assert!(json.contains(r#""folder":"checkpoints""#), "{json}");

@@ -29,7 +29,7 @@ pub const MAX_COORDINATORS: usize = 16;
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
 /// Size of a message to an agent, which may hold a spec for each slot: enough for the largest specs
-/// in 32 slots. Released agents accept only [`MAX_MESSAGE_BYTES`].
+/// in 32 slots.
 pub const MAX_AGENT_MESSAGE_BYTES: usize = 64 << 20;
 
 /// Log lines included in a worker's exit report.

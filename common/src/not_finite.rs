@@ -26,7 +26,7 @@ const NOT_REPRODUCED: &str = "not_reproduced";
 pub struct NotFiniteStep {
     /// The step's number, counted from 1.
     pub step: StepIndex,
-    /// The kind of cause. It is a string, not an enum, so that newer workers can add causes.
+    /// The kind of cause. It is stored as a string, so that causes can be added.
     pub cause: String,
     pub samples: Vec<FailingSample>,
     /// The first layer whose output or gradient is not finite.

@@ -65,18 +65,6 @@ pub struct JobOwner {
     pub logs: Adoption,
 }
 
-impl JobOwner {
-    /// The owner to assume when the coordinator is of an older build and sends none.
-    #[must_use]
-    pub fn from_spec(job: &JobId, spec_json: &str) -> Self {
-        Self {
-            token: OwnerToken::from_spec(job, spec_json),
-            checkpoints: Adoption::Always,
-            logs: Adoption::Always,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

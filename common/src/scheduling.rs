@@ -198,7 +198,7 @@ impl JobRequest {
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         self.required_labels.iter().all(|(key, required)| {
             let Some(value) = labels.get(key) else {
-                // Older agents install packages without setting these.
+                // An agent that could not set these may still install packages.
                 return key == UV_LABEL.0 || key == PLATFORM_LABEL;
             };
             value.eq_ignore_ascii_case(required)

@@ -70,19 +70,6 @@ impl TrainedModel {
         }
     }
 
-    /// Whether the model uses fields that older builds don't know. Those builds would silently
-    /// ignore the fields and run the model incorrectly.
-    #[must_use]
-    pub fn has_newer_keys(&self) -> bool {
-        let ImageInput {
-            pixels,
-            masks,
-            letterbox,
-            ..
-        } = &self.images;
-        self.task.is_some() || *letterbox || !is_default(pixels) || !is_default(masks)
-    }
-
     /// Validates the settings that came from the job spec, by the spec's rules.
     ///
     /// # Errors

@@ -24,7 +24,7 @@ pub enum WorkerStage {
 }
 
 impl WorkerStage {
-    /// Returns `None` for a stage that only a newer coordinator knows.
+    /// Returns `None` for an unknown name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         name.parse().ok()

@@ -293,7 +293,7 @@ fn added_file_is_ignored_and_changed_file_fails_the_job_until_restored() {
 
 #[test]
 fn network_that_an_earlier_release_left_on_the_coordinator_moves_into_the_stores() {
-    let site = start_site(&["a", "b"], 1);
+    let mut site = start_site(&[], 1);
     let (network, side) = (site.laptop().join("net.graph"), SIDE as usize);
     convoy_network::example::write(&network, [1, side, side], 4).unwrap();
     let sha256 = convoy_files::sha256_of(&network).unwrap();
@@ -302,7 +302,16 @@ fn network_that_an_earlier_release_left_on_the_coordinator_moves_into_the_stores
     fs::copy(&network, stored.join(&sha256)).unwrap();
     // Such a job has only the hash, and no upload.
     write_spec(&site, 1, &format!("file = \"sha256:{sha256}\""));
-    site.convoy(SUBMIT).unwrap();
+    let output = site.convoy(SUBMIT).unwrap();
+    assert_contains_all(
+        &output,
+        &["warning: the data will not be uploaded", "no live node"],
+    );
+    site.convoy("pause photos-1").unwrap();
+    site.add_nodes(&["a", "b"], &[]);
+    // Node a gets the data from node b.
+    write_images(&site.node("b"));
+    site.convoy("resume photos-1").unwrap();
     let weights = final_weights(&site, JOB);
     write_spec(&site, 1, "file = \"net.graph\"");
     assert_eq!(weights, local_run_weights(&site));

@@ -37,7 +37,7 @@ pub(crate) struct Plan {
     seed: u64,
     fault: Fault,
     /// Agents neither stop commands after a notice nor report stored exits, as up to ef832ff.
-    has_old_agents: bool,
+    has_faulty_agents: bool,
 }
 
 pub(crate) const SPOT_NOTICES: Suite<Plan> = Suite {
@@ -54,7 +54,7 @@ pub(crate) const SPOT_NOTICES: Suite<Plan> = Suite {
     generate: |seed| Plan {
         seed,
         fault: Fault::SpotNotice,
-        has_old_agents: false,
+        has_faulty_agents: false,
     },
     run,
     shrink_candidates: |_| Vec::new(),
@@ -70,7 +70,7 @@ pub(crate) const AGENT_RESTARTS: Suite<Plan> = Suite {
     generate: |seed| Plan {
         seed,
         fault: Fault::AgentRestart,
-        has_old_agents: false,
+        has_faulty_agents: false,
     },
     ..SPOT_NOTICES
 };
@@ -93,7 +93,7 @@ fn restart_waits_for_a_cut_off_node_although_all_workers_fit_on_another() {
 }
 
 #[test]
-fn lost_files_and_second_runs_are_found_with_old_agents() {
+fn lost_files_and_second_runs_are_found_with_faulty_agents() {
     let cases = [
         (Fault::SpotNotice, "is lost"),
         (Fault::AgentRestart, "runs again after its success"),
@@ -103,7 +103,7 @@ fn lost_files_and_second_runs_are_found_with_old_agents() {
             let plan = Plan {
                 seed,
                 fault,
-                has_old_agents: true,
+                has_faulty_agents: true,
             };
             run(plan, false).is_err_and(|failure| failure.message.contains(violation))
         });
@@ -138,7 +138,7 @@ impl JobHistory {
 struct Simulation {
     random: Random,
     recorder: Recorder,
-    has_old_agents: bool,
+    has_faulty_agents: bool,
     now_ms: u64,
     coordinator: OnlyCoordinator,
     /// A reclaimed machine stays in the list, without an agent or files.
@@ -150,7 +150,7 @@ fn run(plan: Plan, keep_trace: bool) -> RunResult {
     let mut simulation = Simulation {
         random: Random::new(plan.seed),
         recorder: Recorder::new(plan.seed, keep_trace),
-        has_old_agents: plan.has_old_agents,
+        has_faulty_agents: plan.has_faulty_agents,
         now_ms: 0,
         coordinator: OnlyCoordinator::new(plan.seed),
         nodes: Vec::new(),

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
-use convoy_client::inputs::run_on_thread;
 use convoy_client::Caller;
+use convoy_client::inputs::run_on_thread;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::inputs::{InputKind, InputSource};
 use convoy_common::spec::{JobSpec, ModelSpec, WeightsSource};

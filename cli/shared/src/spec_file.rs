@@ -103,7 +103,11 @@ pub fn pin_network(spec: &mut JobSpec, folder: &Path) -> anyhow::Result<Option<P
     let path = folder.join(file);
     let (content, sha256) = hash_with_sha256(&path).context("model.file can't be used")?;
     spec.model.set_network_sha256(&sha256);
-    Ok(Some(PinnedNetwork { path, sha256, content }))
+    Ok(Some(PinnedNetwork {
+        path,
+        sha256,
+        content,
+    }))
 }
 
 /// The folder that [`open_data`] downloads into, or `None` if all data of `spec` is local.
@@ -308,7 +312,10 @@ mod tests {
             spec.model = ModelSpec::from_file("net.graph".into(), 10);
             let network = pin_network(&mut spec, folder.path()).unwrap().unwrap();
             assert_eq!(network.path, file);
-            assert_eq!(network.content.digest, convoy_inputs::digest_of(content.as_bytes()));
+            assert_eq!(
+                network.content.digest,
+                convoy_inputs::digest_of(content.as_bytes())
+            );
             assert_eq!(pin_network(&mut spec, folder.path()).unwrap(), None);
             spec
         };

@@ -121,8 +121,6 @@ fn default_name(words: &[String]) -> &str {
 
 impl CommandSubmission<'_> {
     pub(super) async fn submit(mut self, jobs: JobsClient) -> anyhow::Result<ExitCode> {
-        // An older cluster reports unsupported features here, before anything is uploaded.
-        jobs.limits().await?;
         // The upload replaces the local folder in the spec.
         let local = LocalCommand::new(self.spec.clone(), self.folder, self.subcommand);
         let uploader = InputUploader {

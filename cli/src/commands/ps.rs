@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use comfy_table::Cell;
 use convoy_cli::display::epochs::{best_epoch, last_epoch};
 use convoy_cli::display::list::{Column, job_state, list, or_dash};
-use convoy_cli::formatting::{fraction, one_line, percent, rate, whole_percent};
+use convoy_cli::formatting::{fraction, one_line, rate, whole_percent};
 use convoy_cli::timestamps::{age, now_unix_ms};
 use convoy_cli::{queue, unsaved};
 use convoy_common::diagnostic::Code;
@@ -45,8 +45,7 @@ const COLUMNS: [Column<JobRow>; 12] = [
             .evaluation
             .as_ref()
             .map(|evaluation| evaluation.split_text(usize::MAX));
-        // An older coordinator reports only the accuracy.
-        or_dash(metrics.or(job.test_accuracy.map(percent)))
+        or_dash(metrics)
     }),
     Column::always("SPEED", |row| {
         let speed = row.job.images_per_second;
@@ -118,8 +117,7 @@ pub(crate) fn ps(arguments: &PsArguments) -> anyhow::Result<ExitCode> {
     failure.map_or(Ok(ExitCode::SUCCESS), Err)
 }
 
-/// Whether the reason only repeats the columns STATE, WORKERS and STEP. That is unknown if an older
-/// coordinator sent no code.
+/// Whether the reason only repeats the columns STATE, WORKERS and STEP.
 fn has_routine_reason(job: &JobSummary) -> bool {
     let is_running = job.reason_code.as_deref() == Some(Code::RUNNING.as_str());
     // The reason of a running command names its nodes.

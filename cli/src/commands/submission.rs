@@ -62,7 +62,7 @@ pub(super) async fn submit_job(
     Ok(code)
 }
 
-/// Checks the size of the spec. Coordinators do so too, but released ones don't.
+/// Checks the size of the spec before anything is uploaded.
 pub(super) fn check_size(spec_json: &str, workers: WorkerRange) -> Result<(), SpecTooLong> {
     check_message_size(spec_json, workers.max)
 }

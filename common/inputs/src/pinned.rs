@@ -103,8 +103,7 @@ impl PinnedFiles {
         Ok(Some(Self::new(list, store, base.into())))
     }
 
-    /// Environment variables that pass these files to a worker. Flags are not used, because older
-    /// workers would reject them.
+    /// Environment variables that pass these files to a worker.
     #[must_use]
     pub fn environment(&self) -> Vec<(&'static str, OsString)> {
         let values = [

@@ -260,10 +260,7 @@ fn recovered_ledger(epochs: u32, recorded: impl IntoIterator<Item = u32>) -> Led
     let record = |epoch| epoch_end(epoch, u64::from(epoch + 1) * 10);
     Ledger {
         epochs,
-        generations: vec![
-            generation(1, 0, 0),
-            rollback_generation(1_003, 50, true),
-        ],
+        generations: vec![generation(1, 0, 0), rollback_generation(1_003, 50, true)],
         ends: recorded.into_iter().map(record).collect(),
         reached: StepIndex(u64::from(epochs) * 10),
         ..ledger()
@@ -310,7 +307,7 @@ fn lost_records_are_excused_until_their_epochs_are_repeated() {
         let mut ledger = recovered_ledger(6, [0, 1, 4, 5]);
         ledger
             .generations
-            .push(rollback_generation(1_004, start, "all workers were lost"));
+            .push(rollback_generation(1_004, start, false));
         assert_eq!(losses_and_violations(&ledger), expected, "{start}");
     }
 }

@@ -286,7 +286,7 @@ impl From<v1::JobView> for Job {
             checkpoints,
             unsaved,
             output_copies: output_copies(view.file_holders),
-            cannot_save: view.cannot_save.unwrap_or_default(),
+            cannot_save: view.cannot_save,
             warnings: view.warnings,
             inputs: view.inputs.into_iter().map(Input::from).collect(),
             barred_nodes: Vec::from_iter(view.barred_nodes.into_iter().map(BarredNode::from)),

@@ -31,7 +31,7 @@ pub fn kind(kind: InputKind) -> i32 {
     kind.into()
 }
 
-/// `None` for a kind that only newer builds know.
+/// `None` for an unknown kind.
 #[must_use]
 pub fn parse_kind(number: i32) -> Option<InputKind> {
     InputKind::ALL
@@ -103,7 +103,7 @@ fn parse_job_files_order(order: v1::JobFilesOrder) -> Option<Box<JobFilesOrder>>
     Some(Box::new(JobFilesOrder {
         id: order.id,
         spec_json: order.spec_json.into(),
-        owner: parse_job_owner(order.owner?),
+        owner: parse_job_owner(order.owner).ok()?,
         is_confined: order.is_confined,
         allows_omissions: order.allows_omissions,
     }))
@@ -249,15 +249,13 @@ pub fn pins(pins: &Pins) -> Vec<v1::Pin> {
 }
 
 /// # Errors
-/// If an id is not a digest.
+/// If a kind is unknown, or an id is not a digest.
 pub fn parse_pins(pins: &[v1::Pin]) -> Result<Pins, MalformedMessage> {
-    // Skip pins of a kind that only newer builds know.
-    let supported = pins
-        .iter()
-        .filter_map(|pin| Some((parse_kind(pin.kind)?, &pin.id)));
-    supported
-        .map(|(kind, id)| Ok((kind, parse_digest(id)?)))
-        .collect()
+    let parse = |pin: &v1::Pin| {
+        let kind = parse_kind(pin.kind).ok_or_else(|| MalformedMessage::missing("input kind"))?;
+        Ok((kind, parse_digest(&pin.id)?))
+    };
+    pins.iter().map(parse).collect()
 }
 
 fn subject(subject: &RepairSubject) -> v1::RepairSubject {

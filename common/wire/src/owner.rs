@@ -2,9 +2,10 @@
 //! *adoption* modes say whether the job may take over an existing folder that has no recorded
 //! owner.
 
-use convoy_common::ids::JobId;
 use convoy_common::owner::{Adoption, JobOwner, OwnerToken};
 use convoy_proto::v1;
+
+use crate::MalformedMessage;
 
 #[must_use]
 pub fn job_owner(owner: JobOwner) -> v1::JobOwner {
@@ -21,26 +22,19 @@ pub fn job_owner(owner: JobOwner) -> v1::JobOwner {
 }
 
 /// An unknown adoption mode is read as `Never`, which touches no other job's files.
-#[must_use]
-pub fn parse_job_owner(owner: v1::JobOwner) -> JobOwner {
+///
+/// # Errors
+/// If the message has no owner.
+pub fn parse_job_owner(owner: Option<v1::JobOwner>) -> Result<JobOwner, MalformedMessage> {
+    let owner = owner.ok_or_else(|| MalformedMessage::missing("owner"))?;
     let adoption = |adoption| match adoption {
         v1::Adoption::Never => Adoption::Never,
         v1::Adoption::Unfinished => Adoption::Unfinished,
         v1::Adoption::Always => Adoption::Always,
     };
-    JobOwner {
+    Ok(JobOwner {
         token: OwnerToken(owner.token),
         checkpoints: adoption(owner.checkpoints()),
         logs: adoption(owner.logs()),
-    }
-}
-
-/// Like [`parse_job_owner`], but derives the owner from the spec if an older build sent none.
-#[must_use]
-pub fn parse_owner_or_derive(
-    owner: Option<v1::JobOwner>,
-    job: &JobId,
-    spec_json: &str,
-) -> JobOwner {
-    owner.map_or_else(|| JobOwner::from_spec(job, spec_json), parse_job_owner)
+    })
 }

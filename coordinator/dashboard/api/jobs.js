@@ -40,19 +40,16 @@ export function shownState({ state, generation, workers_training: training }) {
 
 /**
  * @typedef {{name: string, test: ?number, validation: ?number}} Metric
- * @typedef {{step: number, samples: number, correct: ?number, loss: ?number, split?: string, results?: Metric[]}} Evaluation
+ * @typedef {{step: number, samples: number, correct: ?number, loss: ?number, split?: string, results: Metric[]}} Evaluation
  */
 
 /**
- * Its metrics, the ranking one first. A leader of an older build sends no `results`.
+ * Its metrics, the ranking one first.
  * @param {Evaluation | null | undefined} evaluation
  * @returns {Metric[]}
  */
 export function resultsOf(evaluation) {
-  if (!evaluation) return [];
-  const { results, correct, samples, loss } = evaluation;
-  const accuracy = correct === null ? [] : [{ name: 'accuracy', test: correct / samples, validation: null }];
-  return results ?? [...accuracy, { name: 'loss', test: loss, validation: null }];
+  return evaluation?.results ?? [];
 }
 
 /**

@@ -14,12 +14,12 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::{ShutdownMode, StartError};
-use crate::migrations::StoredNetworks;
 use crate::api;
 use crate::chaos::Chaos;
 use crate::config::CoordinatorSettings;
 use crate::event_source::EventSource;
 use crate::leader::{Event, Leader, LeaderParams, run};
+use crate::migrations::StoredNetworks;
 use crate::replication::{Directory, FatalErrorHandler, Replication, ReplicationParams};
 use crate::traces::Traces;
 use crate::webhooks::Webhooks;

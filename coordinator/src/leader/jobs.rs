@@ -111,7 +111,7 @@ pub(super) struct LiveJob {
     first_batches: FirstBatches,
     /// The optimizer steps of a watched command.
     watch: CommandWatch,
-    /// The count since this leader saw a hang. Older cluster versions store none in the state.
+    /// The count since this leader saw a hang. It is ahead of the state's until committed.
     hangs: Option<HangCount>,
     /// The newest request for the workers' stacks, with its answers.
     stack_request: Option<StackRequest>,

@@ -10,7 +10,6 @@ use convoy_consensus::{
     ProposalError, Replica, ReplicaConfig, ReplicaError, ReplicaId, ReplicaStartup, Status,
 };
 use convoy_journal::{JournalError, RealDisk, Snapshots};
-use convoy_proto::PROTOCOL_VERSION;
 use convoy_proto::raft::v1;
 use convoy_state_machine::Cluster;
 use convoy_state_machine::replica;
@@ -298,6 +297,5 @@ fn introduction(settings: &ReplicaSettings, advertised: &CoordinatorAddress) -> 
         raft_address: address.clone(),
         api_address: address,
         build: crate::BUILD.to_owned(),
-        protocol_version: PROTOCOL_VERSION,
     }
 }

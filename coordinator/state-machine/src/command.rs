@@ -17,8 +17,8 @@ mod resize;
 mod run_change;
 mod subject;
 
-use convoy_common::bucket::UploadNote;
 use convoy_common::accounts::AccountChange;
+use convoy_common::bucket::UploadNote;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{
     Attempt, Generation, JobId, NodeId, ReplicaId, SlotIndex, StepIndex, UserName, WorkerId,

@@ -18,8 +18,8 @@ mod worker;
 
 use std::collections::BTreeMap;
 
-use convoy_common::bucket::UploadNote;
 use convoy_common::accounts::Actor;
+use convoy_common::bucket::UploadNote;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::goodput::TimeAccount;
 use convoy_common::ids::{Attempt, Generation, JobId, ShardIndex, StepIndex, WorkerId, WorkerRef};

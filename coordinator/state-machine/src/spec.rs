@@ -156,8 +156,7 @@ impl StoredSpec {
             .map(|seconds| u64::from(seconds) * 1_000)
     }
 
-    /// Whether it has `elastic.learn_timeouts`, or is a watched command. Older agents can't read
-    /// such a spec.
+    /// Whether it has `elastic.learn_timeouts`, or is a watched command.
     #[must_use]
     pub fn learns_timeouts(&self) -> bool {
         self.learns_timeouts

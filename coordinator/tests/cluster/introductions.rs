@@ -1,7 +1,6 @@
 //! Tests the handshake ("introduction") that opens a Raft stream. An incompatible coordinator is
 //! rejected with an error that names both mismatched values.
 
-use convoy_proto::PROTOCOL_VERSION;
 use convoy_proto::raft::v1;
 use convoy_proto::raft::v1::raft_client::RaftClient;
 use convoy_proto::v1::CoordinatorMember;
@@ -17,7 +16,6 @@ fn valid_introduction(group: &Group) -> v1::Introduction {
         raft_address: "127.0.0.1:7700".to_owned(),
         api_address: "127.0.0.1:7700".to_owned(),
         build: "9.9.9".to_owned(),
-        protocol_version: PROTOCOL_VERSION,
     }
 }
 

@@ -7,10 +7,10 @@ use convoy_client::{AccountsClient, AgentSession, BackupDownload, JobsClient, Wo
 use convoy_common::accounts::HostRole;
 use convoy_common::ids::JobId;
 use convoy_coordinator::backup::Backup;
+use convoy_proto::v1;
 use convoy_proto::v1::account_change::Change;
 use convoy_proto::v1::agent_directive::Directive as ToAgent;
 use convoy_proto::v1::jobs_client::JobsClient as Stub;
-use convoy_proto::{PROTOCOL_VERSION, v1};
 use http_body_util::BodyExt;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -80,7 +80,6 @@ async fn open_worker(
     worker: Option<v1::WorkerRef>,
 ) -> Result<WorkerSession, String> {
     let hello = v1::WorkerHello {
-        protocol_version: PROTOCOL_VERSION,
         worker,
         data_address: "127.0.0.1:1".to_owned(),
         ..Default::default()

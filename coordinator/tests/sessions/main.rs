@@ -115,7 +115,6 @@ async fn next_directive(worker: &mut WorkerSession) -> ToWorker {
 
 async fn attach(address: &Endpoints, worker: &v1::WorkerRef) -> WorkerSession {
     let hello = v1::WorkerHello {
-        protocol_version: PROTOCOL_VERSION,
         build: "test".to_owned(),
         worker: Some(worker.clone()),
         pid: 1,

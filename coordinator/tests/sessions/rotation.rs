@@ -8,7 +8,7 @@ use convoy_client::{
     WorkerSide,
 };
 use convoy_common::accounts::HostRole;
-use convoy_proto::{PROTOCOL_VERSION, v1};
+use convoy_proto::v1;
 use tokio::time::{Duration, interval, timeout};
 
 use super::credentials::{assert_contains, next_assignment, open_agent, submit};
@@ -139,7 +139,6 @@ async fn connections_are_closed_at_the_end_and_a_starting_job_carries_on() {
     drop(first_session);
     let _agent = Link::<AgentSide>::start(cluster.endpoints(&node), agent_hello(), TIMEOUT);
     let hello = v1::WorkerHello {
-        protocol_version: PROTOCOL_VERSION,
         worker: assigned.worker,
         data_address: "127.0.0.1:1".to_owned(),
         ..Default::default()

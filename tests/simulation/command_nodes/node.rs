@@ -187,7 +187,7 @@ impl Simulation {
         while let Some(directive) = self.next_directive(node) {
             self.on_directive(node, directive)?;
         }
-        if !self.has_old_agents {
+        if !self.has_faulty_agents {
             self.stop_commands_for_drain(node);
         }
         self.end_processes(node)?;
@@ -399,7 +399,7 @@ impl Simulation {
             };
             let Node { agent, exits, .. } = &mut self.nodes[node];
             let roster = &mut agent.as_mut().unwrap().roster;
-            if !self.has_old_agents {
+            if !self.has_faulty_agents {
                 exits.record(roster, &exit);
             }
             let actions = roster.on_exited(exit);

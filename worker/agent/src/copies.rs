@@ -27,7 +27,7 @@ use convoy_files::FileError;
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_proto::v1::copied::Outcome;
-use convoy_wire::owner::parse_owner_or_derive;
+use convoy_wire::owner::parse_job_owner;
 use convoy_wire::{parse_attempt, parse_job_id};
 use tokio::sync::Mutex;
 
@@ -68,7 +68,7 @@ impl CheckpointLocation {
     ) -> anyhow::Result<Option<Self>> {
         let spec = context.spec(&checkpoint.spec_json)?;
         let job = parse_job_id(&checkpoint.job_id)?;
-        let owner = parse_owner_or_derive(checkpoint.owner, &job, &checkpoint.spec_json);
+        let owner = parse_job_owner(checkpoint.owner)?;
         let Some(root) = locate(checkpoints_claim(&spec.checkpoints.folder, &job, owner))? else {
             return Ok(None);
         };
@@ -132,7 +132,7 @@ pub(crate) async fn ensure_copy(context: &WorkerContext, order: v1::KeepCopy) ->
             // The download uses this node's credentials, so check that this non-admin user's job
             // may use the bucket. Starting a worker does the same, but none may have started here.
             let job = parse_job_id(job_id)?;
-            let owner = parse_owner_or_derive(checkpoint.owner, &job, &checkpoint.spec_json);
+            let owner = parse_job_owner(checkpoint.owner)?;
             context.confinement.check_outputs(
                 &context.spec(&checkpoint.spec_json)?,
                 &job,

@@ -135,14 +135,13 @@ impl Folders {
     }
 
     /// The folder with a job's logs, which need not exist. Falls back to the default path if the
-    /// job has claimed none, since an older agent may have run it.
+    /// job has claimed none, as in the folders of earlier releases.
     ///
     /// # Errors
     /// See [`Folders::claim_async`].
-    pub(crate) fn logs(&self, job: &JobId, owner: Option<JobOwner>) -> Result<PathBuf, FileError> {
+    pub(crate) fn logs(&self, job: &JobId, owner: JobOwner) -> Result<PathBuf, FileError> {
         let default_root = self.log_dir.as_ref().unwrap_or(&self.work_dir);
-        let claimed_root = owner.map(|owner| self.logs_claim(default_root, job, owner).find());
-        let root = claimed_root.transpose()?.flatten();
+        let root = self.logs_claim(default_root, job, owner).find()?;
         let folder = root.as_ref().unwrap_or(default_root).join(job.as_str());
         Ok(match self.log_dir {
             Some(_) => folder,

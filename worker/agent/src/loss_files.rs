@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use convoy_common::limits::MAX_LOG_PART_BYTES;
 use convoy_proto::v1;
 use convoy_replay::losses::is_file_name;
-use convoy_wire::owner::parse_owner_or_derive;
+use convoy_wire::owner::parse_job_owner;
 use convoy_wire::parse_job_id;
 use prost::Message;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags};
@@ -43,7 +43,7 @@ pub(crate) fn read(
 ) -> anyhow::Result<LogPart> {
     let spec = context.spec(&wanted.spec_json)?;
     let job = parse_job_id(&wanted.job_id)?;
-    let owner = parse_owner_or_derive(owner, &job, &wanted.spec_json);
+    let owner = parse_job_owner(owner)?;
     let root = checkpoints_claim(&spec.checkpoints.folder, &job, owner).find()?;
     let folder = root.map(|root| open_folder(&root.join(job.as_str())));
     let part = wanted.part.unwrap_or_default();

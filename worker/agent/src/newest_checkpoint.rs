@@ -3,7 +3,7 @@
 use convoy_checkpoint::{Manifest, latest};
 use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
-use convoy_wire::owner::parse_owner_or_derive;
+use convoy_wire::owner::parse_job_owner;
 use convoy_wire::{attempt, parse_job_id};
 
 use crate::errors::error_text;
@@ -34,7 +34,7 @@ fn newest(
 ) -> anyhow::Result<Option<v1::Manifest>> {
     let spec = context.spec(&query.spec_json)?;
     let job = parse_job_id(&query.job_id)?;
-    let owner = parse_owner_or_derive(query.owner, &job, &query.spec_json);
+    let owner = parse_job_owner(query.owner)?;
     let Some(root) = checkpoints_claim(&spec.checkpoints.folder, &job, owner).find()? else {
         return Ok(None);
     };

@@ -18,9 +18,7 @@ pub const NETWORK_KEY: &str = "convoy_network";
 /// The metadata key of the Python script that trained a model. Such a file has no description.
 pub const SCRIPT_KEY: &str = "convoy_script";
 
-/// A description wrapped with a version number. The wrapper is used only if the model has settings
-/// that older releases don't know ([`TrainedModel::has_newer_keys`]). Those releases can't parse
-/// it, so they reject the file instead of silently ignoring the settings.
+/// A description wrapped with a version number.
 #[derive(Serialize, Deserialize)]
 struct Versioned<M> {
     version: u32,
@@ -35,10 +33,7 @@ const VERSION: u32 = 3;
 pub fn describe(model: &TrainedModel) -> BTreeMap<String, String> {
     // Serialisation can't fail: the model has only numbers, strings and lists.
     let version = VERSION;
-    let json = match model.has_newer_keys() {
-        true => serde_json::to_string(&Versioned { version, model }),
-        false => serde_json::to_string(model),
-    };
+    let json = serde_json::to_string(&Versioned { version, model });
     json.map(|json| (MODEL_KEY.to_owned(), json))
         .into_iter()
         .collect()
@@ -127,13 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn model_without_newer_keys_keeps_the_released_format() {
+    fn description_without_a_version_is_read() {
         let released = r#"{"network":"resnet18","stem":"imagenet","classes":["ants","bees"],"images":{"size":224,"resize":256,"interpolation":"bicubic","mean":[0.5],"std":[0.25]}}"#;
-        assert_eq!(describe(&model(224))[MODEL_KEY], released);
+        let metadata = [(MODEL_KEY.to_owned(), released.to_owned())].into();
+        assert_eq!(read(&metadata), Ok(model(224)));
     }
 
     #[test]
-    fn model_with_newer_keys_is_versioned_so_older_readers_reject_it() {
+    fn known_versions_are_read_and_a_newer_one_is_refused() {
         let (mut high_bit_depth, mut coloured) = (model(224), model(224));
         high_bit_depth.images.pixels.value_range = Some([0.0, 4095.0]);
         coloured.images.masks.palette = vec![[0, 0, 0].into(), [255, 0, 0].into()];
@@ -142,7 +138,6 @@ mod tests {
         detector.task = Some(task([3, 64, 96]));
         for model in [high_bit_depth, coloured, padded, detector] {
             let mut metadata = describe(&model);
-            assert!(serde_json::from_str::<TrainedModel>(&metadata[MODEL_KEY]).is_err());
             assert_eq!(read(&metadata).as_ref(), Ok(&model));
             let older = metadata[MODEL_KEY].replace("\"version\":3", "\"version\":2");
             assert_eq!(read(&[(MODEL_KEY.to_owned(), older)].into()), Ok(model));

@@ -64,8 +64,7 @@ fn faults() -> MutexGuard<'static, Faults> {
     FAULTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Receives this worker's faults in the background, until the relay closes the connection. An older
-/// agent does so at once.
+/// Receives this worker's faults in the background, until the relay closes the connection.
 pub(crate) fn subscribe(relay: SocketAddr, me: WorkerRef) {
     tokio::spawn(async move {
         if let Err(error) = receive(relay, me).await {

@@ -26,7 +26,7 @@ use convoy_common::stacks::ProcessStack;
 use convoy_engine::EngineLoader;
 use convoy_membership::Membership;
 use convoy_process::ShutdownSignal;
-use convoy_proto::{PROTOCOL_VERSION, v1};
+use convoy_proto::v1;
 use convoy_session::{Instruction, PROGRESS_PERIOD, SentReports};
 use convoy_telemetry::Label;
 use convoy_wire as common_wire;
@@ -147,7 +147,6 @@ async fn listen(args: &WorkerConfig) -> anyhow::Result<(RingListener, Option<Rel
 
 fn hello(args: &WorkerConfig, data_address: SocketAddr) -> v1::WorkerHello {
     v1::WorkerHello {
-        protocol_version: PROTOCOL_VERSION,
         build: BUILD.to_owned(),
         worker: Some(common_wire::worker_ref(&args.me)),
         pid: std::process::id(),

@@ -129,7 +129,7 @@ impl EventLines {
         let mut lines: Vec<String> = new
             .map(|warning| Diagnostic::warning(Code::OTHER, one_line(warning)).render())
             .collect();
-        let cannot_save = view.cannot_save();
+        let cannot_save = view.cannot_save;
         if self.cannot_save && !cannot_save {
             lines.push("checkpoints can be written again".to_owned());
         }

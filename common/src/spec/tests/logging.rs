@@ -18,7 +18,7 @@ fn tensorboard_folder_is_resolved_like_other_paths() {
 }
 
 #[test]
-fn default_logging_is_omitted_from_json_for_older_builds() {
+fn default_logging_is_omitted_from_json() {
     let json = valid().to_json().unwrap();
     assert!(!json.contains("logging"), "{json}");
     assert_eq!(JobSpec::from_json(&json).unwrap(), valid());

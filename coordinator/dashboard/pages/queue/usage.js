@@ -36,7 +36,7 @@ const COLUMNS = [
  * Polls the usage history, and calls `refresh` whenever it arrives.
  * @param {AbortSignal} signal
  * @param {() => void} refresh
- * @returns {() => unknown[]} draws the panels; there are none without usage, or on an older cluster
+ * @returns {() => unknown[]} draws the panels; there are none without usage
  */
 export function watchUsage(signal, refresh) {
   /** @type {History} */

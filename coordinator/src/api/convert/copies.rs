@@ -6,7 +6,7 @@ use convoy_proto::v1::copied::Outcome;
 use convoy_state_machine::limits::MAX_REASON_BYTES;
 use convoy_state_machine::records::{Checkpoint, CheckpointKey, Holder, Slice};
 use convoy_wire as common_wire;
-use convoy_wire::owner::{job_owner, parse_owner_or_derive};
+use convoy_wire::owner::{job_owner, parse_job_owner};
 use tonic::Status;
 
 use super::incoming::job_id;
@@ -110,7 +110,7 @@ pub(super) fn parse_copied(copied: v1::Copied) -> Result<CopyReport, Status> {
 fn parse_checkpoint_ref(checkpoint: v1::KeptCheckpoint) -> Result<CheckpointRef, Status> {
     let job = job_id(&checkpoint.job_id)?;
     Ok(CheckpointRef {
-        owner: parse_owner_or_derive(checkpoint.owner, &job, &checkpoint.spec_json),
+        owner: parse_job_owner(checkpoint.owner)?,
         job,
         spec_json: checkpoint.spec_json.into(),
         key: CheckpointKey {

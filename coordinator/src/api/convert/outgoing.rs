@@ -16,9 +16,9 @@ use convoy_state_machine::job::{JobTimes, PhaseName};
 use convoy_state_machine::records::{ClassResult, Evaluation};
 use convoy_state_machine::retention::{best_checkpoint, best_step};
 use convoy_state_machine::view::{DataWait, RecoveryPoint, RingView, StallView, WorkerView};
-use convoy_wire::uploads::upload_note;
 use convoy_wire as common_wire;
 use convoy_wire::diagnostic::diagnostic;
+use convoy_wire::uploads::upload_note;
 
 use super::copies::manifest;
 use super::groups::{prepare, prepare_next};
@@ -232,7 +232,7 @@ pub(in crate::api) fn job_view(numbered: &NumberedView) -> v1::JobView {
         warnings: view.warnings.clone(),
         upload_note: view.upload_note.as_deref().map(upload_note).map(Box::new),
         upload_problem: view.upload_problem.as_ref().map(upload_problem),
-        cannot_save: Some(view.cannot_save),
+        cannot_save: view.cannot_save,
         recovery_point: view.recovery_point.map(recovery_point),
         lost_checkpoints: view
             .lost_checkpoints

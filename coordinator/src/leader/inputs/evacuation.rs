@@ -326,9 +326,7 @@ impl Inputs {
                     self.assign(repairs, &subject, round)
                 }
                 // No connected node reports having the input, so there is nothing to copy from.
-                RepairSubject::Input(_) => {
-                    Some(self.why_unavailable(node, round).to_owned())
-                }
+                RepairSubject::Input(_) => Some(self.why_unavailable(node, round).to_owned()),
             };
             match obstacle {
                 None if pending + 1 == MAX_PENDING_COPIES => return None,

@@ -178,10 +178,7 @@ impl Inputs {
             let pins = pins.filter(|id| self.lacks_copy(id, job, is_staying));
             let uploads = job.spec.uploads().values().copied();
             let uploads = uploads.filter(|id| self.lacks_stable_copy(id, round));
-            under_replicated.extend(
-                pins.chain(uploads)
-                    .map(RepairSubject::Input),
-            );
+            under_replicated.extend(pins.chain(uploads).map(RepairSubject::Input));
         }
         // Keep a running repair only while its receiver stays, the copy is still needed, and the
         // receiver doesn't have it yet.

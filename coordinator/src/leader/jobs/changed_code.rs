@@ -46,8 +46,9 @@ pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
                 job.id
             ),
             numerics: Some(class.clone()),
-            worker, has_changed_code: true,
-})
+            worker,
+            has_changed_code: true,
+        })
     });
     rejection.or_else(|| annotate(job, own, reference))
 }

@@ -2,9 +2,9 @@
 
 use convoy_common::ids::{StepIndex, WorkerId};
 use convoy_common::script::{CHANGED_CODE_ANNOTATION, FileFingerprint, ScriptFingerprint};
-use convoy_state_machine::{Command, changed_code};
 use convoy_state_machine::job::PhaseName;
 use convoy_state_machine::numerics::NumericsClass;
+use convoy_state_machine::{Command, changed_code};
 
 use super::fixture::{Fleet, numerics_class};
 
@@ -197,8 +197,9 @@ fn node_that_was_excluded_for_its_code_is_used_once_no_worker_is_left() {
     let exclusion = Command::ExcludeNode {
         worker: fleet.job().worker_ref(WorkerId(0)).unwrap(),
         reason: "it can't join the others".to_owned(),
-        numerics: Some(script(1, 2)), has_changed_code: true,
-};
+        numerics: Some(script(1, 2)),
+        has_changed_code: true,
+    };
     fleet.fixture.change(exclusion, None).unwrap();
     fleet.advance_s(15);
     assert_eq!(fleet.training_node(), Some("old"));

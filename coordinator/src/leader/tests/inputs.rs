@@ -109,7 +109,7 @@ fn first_proposed_pin_wins() {
     assert_eq!(
         newest_orders(&mut fixture),
         None,
-        "an older agent would refuse them"
+        "the agent has not reported its store"
     );
     let step = |orders: &InputOrders| orders.jobs[&job_id("talk-1")].step(InputKind::Data);
     report_staging(&mut fixture, 0, Pins::new());

@@ -107,7 +107,10 @@ impl Cluster {
     fn end_workers(&mut self) {
         let holders = self.slot_holders().map(|(_, _, worker)| worker.clone());
         for worker in holders.collect::<Vec<WorkerRef>>() {
-            self.mark_exited(&worker, "it was lost when the cluster was recovered".to_owned());
+            self.mark_exited(
+                &worker,
+                "it was lost when the cluster was recovered".to_owned(),
+            );
             let job = self.jobs.get_mut(&worker.job);
             if let Some(assigned) = job.and_then(|job| job.workers.get_mut(&worker.worker)) {
                 // Ignore the worker's reports, and don't count its exit against the job.

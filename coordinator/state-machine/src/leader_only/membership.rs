@@ -203,7 +203,7 @@ impl FormationAttempt {
             job: self.input.job.clone(),
             parent: plan.start.parent,
             parent_start: plan.start.parent_start,
-            // Omitted if it equals the parent, so that older cluster versions accept the command.
+            // Omitted if it equals the parent.
             current: (plan.start.parent != self.input.current).then_some(self.input.current),
             attempt,
             members: plan.members.clone(),

@@ -226,9 +226,7 @@ impl Failure<'_> {
             Some(rank) => FailureKind::Rank {
                 unix_ms: rank.unix_ms,
             },
-            None if self.worker.is_stopped_with_run
-                && !self.worker.has_lost_node =>
-            {
+            None if self.worker.is_stopped_with_run && !self.worker.has_lost_node => {
                 FailureKind::StoppedByLeader
             }
             None => FailureKind::Worker,

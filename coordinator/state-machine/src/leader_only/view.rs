@@ -339,7 +339,7 @@ fn progress(job: &Job, live: LiveState<'_>) -> Option<Progress> {
         progress.samples = (progress.samples / step.0.max(1)).saturating_mul(reached.0);
         progress.position.step = reached;
     }
-    // Older workers report zeros until their first step.
+    // Stored progress may have zeros until the first step.
     if is_rolled_back || (progress.images_per_second == 0.0 && progress.loss == 0.0) {
         (progress.loss, progress.accuracy) = (NO_LOSS, NO_ACCURACY);
     }

@@ -22,8 +22,9 @@ fn upgrade_lifts_exclusions_for_hardware_kind_but_not_for_faults() {
         scenario.apply_ok(Command::ExcludeNode {
             worker: worker(&scenario.id, 0, 1),
             reason: reason.to_owned(),
-            numerics: None, has_changed_code: false,
-});
+            numerics: None,
+            has_changed_code: false,
+        });
         assert!(scenario.job().exclusion(&node("a")).is_some());
         upgrade(&mut scenario);
         assert_eq!(
@@ -45,8 +46,9 @@ fn checkpoint_is_copied_from_a_node_of_another_kind_before_workers_start_elsewhe
     scenario.apply_ok(Command::ExcludeNode {
         worker: scenario.job().worker_ref(WorkerId(0)).unwrap(),
         reason: LEGACY_KIND_MISMATCH.to_owned(),
-        numerics: Some(numerics_class(2)), has_changed_code: false,
-});
+        numerics: Some(numerics_class(2)),
+        has_changed_code: false,
+    });
     assert_eq!(replacements(&scenario.cluster, scenario.job()), []);
     assert_eq!(
         super::backups::next_copy(&scenario),

@@ -32,8 +32,9 @@ fn exclude(scenario: &Scenario, worker: u32) -> Command {
     Command::ExcludeNode {
         worker: scenario.job().worker_ref(WorkerId(worker)).unwrap(),
         reason: "it computes other bits".to_owned(),
-        numerics: None, has_changed_code: false,
-}
+        numerics: None,
+        has_changed_code: false,
+    }
 }
 
 fn verified(scenario: &Scenario, step: u64) -> Command {

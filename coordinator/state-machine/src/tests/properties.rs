@@ -340,8 +340,9 @@ fn elastic_command(cluster: &Cluster, state: &Job, job: JobId, op: &JobOp) -> Op
         JobOp::Exclude { worker } => Some(Command::ExcludeNode {
             worker: state.worker_ref(WorkerId(worker))?,
             reason: "other bits".to_owned(),
-            numerics: None, has_changed_code: false,
-}),
+            numerics: None,
+            has_changed_code: false,
+        }),
         JobOp::FailAttempt { counter, worker } => Some(Command::AttemptFailed {
             job,
             attempt: attempt(counter),

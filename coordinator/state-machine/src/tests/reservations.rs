@@ -189,8 +189,9 @@ fn slot_on_an_excluded_node_is_not_reserved() {
     scenario.apply_ok(Command::ExcludeNode {
         worker: worker.unwrap(),
         reason: "other bits".to_owned(),
-        numerics: None, has_changed_code: false,
-});
+        numerics: None,
+        has_changed_code: false,
+    });
     kill_worker(&mut scenario, &first, 1);
     assert_eq!(restart_slots(&scenario, &first), []);
     assert!(is_placed(&scenario, &job("digits-2")));

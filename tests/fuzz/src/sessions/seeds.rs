@@ -153,7 +153,6 @@ impl Recorder {
 
 fn hello(worker: usize, worker_ref: Option<v1::WorkerRef>) -> FromWorker {
     FromWorker::Hello(v1::WorkerHello {
-        protocol_version: PROTOCOL_VERSION,
         build: "test".to_owned(),
         worker: worker_ref,
         pid: 10 + worker as u32,

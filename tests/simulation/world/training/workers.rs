@@ -5,7 +5,6 @@ use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Attempt, Position, Rank, StepIndex, WorkerRef};
 use convoy_common::ledger::EpochSums;
 use convoy_membership::{DueCheckpoint, Input, Membership, Output, Report as MembershipReport};
-use convoy_proto::PROTOCOL_VERSION;
 use convoy_proto::v1;
 use convoy_proto::v1::worker_report::Report;
 use convoy_session::{
@@ -97,7 +96,6 @@ impl Worker {
 
     pub(crate) fn hello(&self, process: u64, supports_spares: bool) -> Report {
         Report::Hello(v1::WorkerHello {
-            protocol_version: PROTOCOL_VERSION,
             build: "toy".to_owned(),
             worker: Some(common_wire::worker_ref(&self.id)),
             pid: pid(process),

@@ -199,9 +199,8 @@ fn read_log(
         .is_some_and(|request| request.of_packages);
     let (worker, log_start) =
         wire::parse_log_request(log_request).map_err(|error| error.to_string())?;
-    let folder = context
-        .folders
-        .logs(&worker.job, owner.map(parse_job_owner));
+    let owner = parse_job_owner(owner).map_err(|error| error.to_string())?;
+    let folder = context.folders.logs(&worker.job, owner);
     let folder = folder.map_err(|error| error.to_string())?;
     let part = match of_packages {
         true => log_part::read_of_packages(&folder, log_start),

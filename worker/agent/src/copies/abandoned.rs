@@ -7,7 +7,7 @@ use convoy_checkpoint::{CommittedCheckpoints, delete_abandoned_slices};
 use convoy_common::ids::StepIndex;
 use convoy_common::owner::Adoption;
 use convoy_proto::v1;
-use convoy_wire::owner::parse_owner_or_derive;
+use convoy_wire::owner::parse_job_owner;
 use convoy_wire::{parse_attempt, parse_job_id};
 use tokio::sync::Semaphore;
 
@@ -43,7 +43,7 @@ pub(crate) fn start_deletion(context: &Arc<WorkerContext>, order: v1::DeleteAban
 fn delete(context: &WorkerContext, order: &v1::DeleteAbandonedSlices) -> anyhow::Result<usize> {
     let spec = context.spec(&order.spec_json)?;
     let job = parse_job_id(&order.job_id)?;
-    let owner = parse_owner_or_derive(order.owner, &job, &order.spec_json);
+    let owner = parse_job_owner(order.owner)?;
     let mut claim = checkpoints_claim(&spec.checkpoints.folder, &job, owner);
     // A folder without an owner file may belong to another job with the same id.
     claim.adoption = Adoption::Never;

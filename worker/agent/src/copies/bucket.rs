@@ -13,7 +13,7 @@ use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_stores::Cancellation;
 use convoy_wire::inputs::parse_pins;
-use convoy_wire::owner::parse_owner_or_derive;
+use convoy_wire::owner::parse_job_owner;
 use convoy_wire::{parse_attempt, parse_job_id};
 
 use super::CheckpointLocation;
@@ -48,7 +48,7 @@ fn try_sync(
         context.spec(&order.spec_json)?,
         parse_job_id(&order.job_id)?,
     );
-    let owner = parse_owner_or_derive(order.owner, &job, &order.spec_json);
+    let owner = parse_job_owner(order.owner)?;
     if order.is_confined {
         context.confinement.check_bucket(&spec)?;
     }

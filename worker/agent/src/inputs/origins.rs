@@ -138,7 +138,9 @@ impl Inputs {
     fn network_by_sha256(&self, sha256: &str, progress: &Progress) -> anyhow::Result<Claim> {
         let name = ModelSpec::content_address(sha256);
         let import = |path: &Path| {
-            let claim = self.store().import(path, &name, "reading the model", progress)?;
+            let claim = self
+                .store()
+                .import(path, &name, "reading the model", progress)?;
             Ok(claim)
         };
         let Some(path) = &self.context.network_file else {

@@ -237,6 +237,7 @@ impl Session {
         let request = Some(request);
         self.read(v1::ReadLog {
             what: request,
+            owner: Some(v1::JobOwner::default()),
             ..v1::ReadLog::default()
         })
         .await

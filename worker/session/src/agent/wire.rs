@@ -6,7 +6,7 @@ use convoy_proto::v1;
 use convoy_proto::v1::agent_report::Report;
 use convoy_wire::command::{parse_rendezvous, rank_failure};
 use convoy_wire::exit::exit_cause;
-use convoy_wire::owner::parse_owner_or_derive;
+use convoy_wire::owner::parse_job_owner;
 use convoy_wire::{MalformedMessage, parse_worker_ref, worker_ref};
 
 use super::{Assignment, ExitReport, Roster, StartedWorker};
@@ -21,7 +21,7 @@ pub fn parse_desired(
     let workers = desired.workers.into_iter().map(|assignment| {
         let worker = parse_worker_ref(assignment.worker.as_ref())?;
         Ok(Assignment {
-            owner: parse_owner_or_derive(assignment.owner, &worker.job, &assignment.spec_json),
+            owner: parse_job_owner(assignment.owner)?,
             worker,
             slot: SlotIndex(assignment.slot),
             spec_json: assignment.spec_json,

@@ -146,11 +146,11 @@ fn warning_is_reported_when_it_appears_and_when_it_is_resolved() {
     let mut events = verbose_events();
     let mut training = view(v1::JobState::Training);
     training.warnings = vec!["the disk is full".to_owned()];
-    training.cannot_save = Some(true);
+    training.cannot_save = true;
     assert_eq!(events.update(&training), ["warning: the disk is full"]);
     assert!(events.update(&training).is_empty());
     training.warnings.clear();
-    training.cannot_save = Some(false);
+    training.cannot_save = false;
     let resolved = ["checkpoints can be written again"];
     assert_eq!(events.update(&training), resolved);
     assert!(events.update(&training).is_empty());

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use convoy_cli::failure;
-use convoy_client::{EventReader, EventsFrom};
 use convoy_client::parse_upload_note;
-use convoy_common::bucket::{UploadedCheckpoint};
+use convoy_client::{EventReader, EventsFrom};
+use convoy_common::bucket::UploadedCheckpoint;
 use convoy_common::ids::{Generation, JobId, StepIndex};
 use convoy_common::spec::JobSpec;
 use convoy_documents::scenario::{Action, Scenario};

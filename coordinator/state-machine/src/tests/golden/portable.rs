@@ -53,8 +53,9 @@ pub(super) fn commands() -> Vec<Command> {
         Command::ExcludeNode {
             worker: worker(&id, 0, 3),
             reason: "other bits".to_owned(),
-            numerics: Some(on_gpu(3)), has_changed_code: false,
-},
+            numerics: Some(on_gpu(3)),
+            has_changed_code: false,
+        },
         Command::CopyKept {
             agent: agent("b", 1),
             job: id.clone(),

@@ -131,8 +131,9 @@ pub(super) fn elastic_commands() -> Vec<Command> {
         Command::ExcludeNode {
             worker: worker(&id, 1, 2),
             reason: "other bits".to_owned(),
-            numerics: None, has_changed_code: false,
-},
+            numerics: None,
+            has_changed_code: false,
+        },
         Command::AttemptFailed {
             job: id.clone(),
             attempt: attempt(2),
@@ -350,8 +351,9 @@ pub(super) fn elastic_state() -> Cluster {
     scenario.apply_ok(Command::ExcludeNode {
         worker: worker(&scenario.id, 1, 4),
         reason: "other bits".to_owned(),
-        numerics: None, has_changed_code: false,
-});
+        numerics: None,
+        has_changed_code: false,
+    });
     scenario.apply_ok(Command::AttemptFailed {
         job: scenario.id.clone(),
         attempt: attempt(4),

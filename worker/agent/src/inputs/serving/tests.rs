@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use convoy_common::config::AgentConfig;
 use convoy_common::ids::{SlotIndex, WorkerRef};
-use convoy_common::owner::JobOwner;
+use convoy_common::owner::{Adoption, JobOwner, OwnerToken};
 use convoy_data::synthetic::write_idx_dataset;
 use convoy_network::example;
 use convoy_process::Spawner;
@@ -103,7 +103,11 @@ impl Node {
         let spec = JobSpec::from_json(&spec_json).unwrap();
         let assignment = Assignment {
             token: String::new(),
-            owner: JobOwner::from_spec(&worker.job, &spec_json),
+            owner: JobOwner {
+                token: OwnerToken::from_spec(&worker.job, &spec_json),
+                checkpoints: Adoption::Always,
+                logs: Adoption::Always,
+            },
             worker,
             slot: SlotIndex(0),
             spec_json,

@@ -1,3 +1,5 @@
+use convoy_common::owner::Adoption;
+
 use super::*;
 
 fn worker(worker: u32, incarnation: u64) -> WorkerRef {
@@ -14,7 +16,11 @@ fn assigned(id: u32, incarnation: u64, slot: u32) -> Assignment {
         worker: worker(id, incarnation),
         slot: SlotIndex(slot),
         spec_json: "{}".to_owned(),
-        owner: JobOwner::from_spec(&worker(id, incarnation).job, "{}"),
+        owner: JobOwner {
+            token: OwnerToken::from_spec(&worker(id, incarnation).job, "{}"),
+            checkpoints: Adoption::Always,
+            logs: Adoption::Always,
+        },
         is_confined: false,
         user: None,
         rendezvous: None,
