@@ -32,6 +32,7 @@ mod cache_folder;
 mod claim;
 mod code_copy;
 mod eviction;
+mod migrations;
 
 use std::collections::BTreeSet;
 use std::env;

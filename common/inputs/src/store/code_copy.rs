@@ -5,36 +5,12 @@
 
 use std::path::PathBuf;
 
-use super::eviction::total_size_on_disk;
-use super::{Claim, Store, VIEWS};
-use crate::{ContentId, Digest, InputError, MAX_CODE_BYTES, Progress, digest_of};
+use super::Claim;
+use crate::{ContentId, Digest, InputError, Progress, digest_of};
 
 /// The digest of the dummy object for the copy of input `id`.
-fn copy_digest(id: &Digest) -> Digest {
+pub(super) fn copy_digest(id: &Digest) -> Digest {
     digest_of(format!("convoy copy of code {id}").as_bytes())
-}
-
-impl Store {
-    /// Workers may be running from the copy of an earlier release, so that one stays in use.
-    pub(super) fn code_folder(&self, id: &Digest) -> PathBuf {
-        let former = self.path(VIEWS, id).join("code");
-        match former.is_dir() {
-            true => former,
-            false => self.view_folder(id).join("code"),
-        }
-    }
-
-    /// The objects that an input claims. Earlier releases did not record their copies of code, so
-    /// such a copy is added, with the size of the input.
-    pub(super) fn counted_objects(&self, id: &Digest) -> Vec<ContentId> {
-        let mut objects = self.claimed_objects(id);
-        let digest = copy_digest(id);
-        if objects.iter().all(|object| object.digest != digest) && self.code_folder(id).is_dir() {
-            let bytes = total_size_on_disk(objects.iter().copied()).min(MAX_CODE_BYTES);
-            objects.push(ContentId { digest, bytes });
-        }
-        objects
-    }
 }
 
 impl Claim {
