@@ -87,6 +87,7 @@ fn job_continues_from_the_newest_checkpoint_in_any_report_order() {
     let job = scenario.job();
     assert_eq!(job.restore_nodes(), [&node("b"), &node("a")]);
     assert_eq!(job.last_rollback().unwrap().start, StepIndex(30));
+    assert!(job.last_rollback().unwrap().is_recovery);
     assert!(job.generations.is_sorted_by_key(|entry| entry.number));
     let ancestors = job.history().skip(1).map(|part| part.generation.number.0);
     assert_eq!(ancestors.collect::<Vec<_>>(), [9, 7, 1]);

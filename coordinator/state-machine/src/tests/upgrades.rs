@@ -8,6 +8,7 @@ use crate::limits::{MAX_ADDRESS_BYTES, MAX_REPLICAS};
 use crate::replica::Replica;
 use crate::text::TextField;
 use crate::version::{BuildTooOld, ClusterVersion};
+use crate::view::job_view;
 use crate::{Cluster, Rejection};
 
 const FUTURE_VERSION: ClusterVersion = ClusterVersion(ClusterVersion::NEWEST.0 + 1);
@@ -39,6 +40,19 @@ fn commands_newer_than_the_committed_version_are_rejected() {
     assert_eq!(cluster.apply(set_version(needed)), Ok(Outcome::Done));
     assert_eq!(cluster.apply(register("a", 1, 2)), Ok(Outcome::Done));
     assert_eq!(cluster.version(), needed);
+}
+
+#[test]
+fn upgrade_turns_the_annotation_of_an_upload_into_a_note_that_views_show_as_before() {
+    let mut scenario = Scenario::submitted();
+    let text = "s3://b/job has step 120 of generation 3";
+    scenario.apply_ok(annotate(&scenario.id, "uploaded", Some(text)));
+    scenario.apply_ok(set_version(ClusterVersion::NEWEST));
+    let job = scenario.job();
+    assert!(job.annotations.is_empty());
+    assert_eq!(job.upload_note.as_ref().unwrap().newest.step.0, 120);
+    let view = with_fresh_leader(|live| job_view(&scenario.cluster, job, live));
+    assert_eq!(view.annotations["uploaded"], text);
 }
 
 #[test]
