@@ -59,7 +59,9 @@ def on_train_batch_end(self, *_):
     self.log("seconds", time.perf_counter(), on_epoch=True, sync_dist=True)
 Module.on_train_batch_end = on_train_batch_end
 pl.Trainer(max_epochs=4, devices={devices}, logger=False).fit(Module())"""
-    assert project.write("lightning_hooks.py", main).set(python={"main": True}).validate()["metrics"]
+    assert (
+        project.write("lightning_hooks.py", main).set(python={"main": True}).validate()["metrics"]
+    )
 
 
 def test_long_compiled_module_with_a_batch_sampler_keeps_its_global_batch(project):

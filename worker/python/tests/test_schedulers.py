@@ -1,14 +1,12 @@
 """Schedulers advance when their options say so, or a message says why they don't."""
 
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import torch
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.state.schedules import parse_schedule
-from support.groups import Group, ScriptFailed
-from support.projects import assert_contains, read_script
+from support.projects import assert_contains
 from torch.optim import lr_scheduler
 
 OPTIMIZER = """
