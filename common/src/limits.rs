@@ -1,5 +1,7 @@
 //! Limits on external input, each with its rationale.
 
+use std::time::Duration;
+
 /// Length of an id. Ids become file names, which are limited to 255 bytes including suffixes.
 pub const MAX_ID_BYTES: usize = 128;
 
@@ -23,6 +25,9 @@ pub const MAX_SLOTS: u32 = 256;
 /// Coordinator addresses per cluster: at most five are active, plus some that are joining or
 /// leaving.
 pub const MAX_COORDINATORS: usize = 16;
+
+/// How often a client asks the leader whether a cancelled job has saved its last step.
+pub const CANCEL_POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// Size of a gRPC message to or from a coordinator: enough for a spec and its envelope. Equals
 /// tonic's default.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use convoy_common::ids::{JobId, NodeId};
-use convoy_common::limits::MAX_MESSAGE_BYTES;
+use convoy_common::limits::{CANCEL_POLL_PERIOD, MAX_MESSAGE_BYTES};
 use convoy_common::scheduling::JobRequest;
 use convoy_proto::v1;
 use convoy_proto::v1::jobs_client::JobsClient as Stub;
@@ -17,8 +17,6 @@ use crate::watch::JobWatch;
 
 /// A call answered by a healthy leader takes milliseconds; this leaves time for a leader change.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the leader is asked whether a cancelled job has saved its last step.
-const CANCEL_POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// Calls go to the current leader and are retried on failover. A retried submission or cancellation
 /// runs only once. Clones share one client id.

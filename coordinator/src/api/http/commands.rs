@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
-use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, Query, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use convoy_access::gate::Principal;
+use convoy_common::limits::CANCEL_POLL_PERIOD;
 use convoy_common::scheduling::{JobRequest, Priority};
 use convoy_common::spec::JobSpec;
 use convoy_state_machine::Command;
@@ -171,9 +171,6 @@ pub(super) struct CancelOptions {
     #[serde(default)]
     now: bool,
 }
-
-/// How often the leader is asked whether a cancelled job has saved its last step.
-const CANCEL_POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// Cancel a job
 ///

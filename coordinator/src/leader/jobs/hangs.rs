@@ -16,6 +16,7 @@ use convoy_state_machine::job::{HangCount, Job};
 use convoy_state_machine::time::Seconds;
 
 use super::activity::Stall;
+use super::last_save::are_last_holders;
 use super::poison::describe_samples;
 use super::stacks::{MAX_EXPLAINED_EVICTIONS, StackReport};
 use super::{JobContext, LiveJob};
@@ -43,7 +44,7 @@ impl LiveJob {
         let Some(mut hang) = self.find_hang(cx, &timeouts) else {
             return Vec::new();
         };
-        let loses_steps = self.are_last_holders(cx.job, &hang.workers, hang.position.step);
+        let loses_steps = are_last_holders(cx.job, &hang.workers, hang.position.step);
         if loses_steps && hang.timeout_ms < timeouts.limit_ms {
             // A learned timeout may be a false alarm, which must not cost any work.
             let Some(certain) = self.find_hang(cx, &Timeouts::fixed(timeouts.limit_ms)) else {

@@ -112,12 +112,8 @@ impl LiveJob {
         }
         let job = cx.job.id.clone();
         let cancellation = Command::CancelJob { job, reason }.with_origin(origin);
-        // Only `apply` knows who may cancel the job, and nobody else may stop its training.
-        // The result is no proof, since it may be the stored one of an earlier command.
-        let mut trial = cx.cluster.clone();
-        let _ = trial.apply(cancellation.clone());
-        let is_allowed = trial.job(&cx.job.id).is_some_and(|job| job.phase.is_over());
-        if !is_allowed || !self.start_last_save(cx) {
+        // The save stops the training, so the cancellation must not be rejected afterwards.
+        if !cx.cluster.admits_sender(&cancellation) || !self.start_last_save(cx) {
             return false;
         }
         self.last_save.cancellation = Some(cancellation);
@@ -225,12 +221,6 @@ impl LiveJob {
         }
     }
 
-    /// Whether evicting `workers` would lose steps that no checkpoint has.
-    pub(super) fn are_last_holders(&self, job: &Job, workers: &[WorkerRef], at: StepIndex) -> bool {
-        let mut members = job.live_members();
-        at > saved_step(job) && members.all(|member| workers.contains(&member.worker))
-    }
-
     /// Returns whether a worker is saving now. A save that is in progress continues.
     fn start_last_save(&mut self, cx: &mut JobContext<'_>) -> bool {
         if self.last_save.request.is_some() {
@@ -294,6 +284,12 @@ impl LiveJob {
                 .insert(worker, FailedWorker::OrderedToExit);
         }
     }
+}
+
+/// Whether evicting `workers` would lose steps that no checkpoint has.
+pub(super) fn are_last_holders(job: &Job, workers: &[WorkerRef], at: StepIndex) -> bool {
+    let mut members = job.live_members();
+    at > saved_step(job) && members.all(|member| workers.contains(&member.worker))
 }
 
 fn can_save(cx: &JobContext<'_>, worker: &WorkerRef) -> bool {

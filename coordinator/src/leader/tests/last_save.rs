@@ -4,7 +4,7 @@ use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::{Rank, StepIndex};
 use convoy_state_machine::job::PhaseName;
 
-use super::fixture::{Fixture, checkpoint, job_id};
+use super::fixture::{Fixture, checkpoint, job_id, origin};
 use crate::command_log::InMemoryLog;
 use crate::leader::{WorkerDirective, WorkerReport, WriteRequest};
 
@@ -64,6 +64,20 @@ fn cancelled_job_asks_the_next_worker_if_one_has_no_state_and_then_ends() {
     fixture.advance_ms(100, &[0, 1]);
     assert_eq!(fixture.phase().name(), PhaseName::Cancelled);
     assert!(!cancel_later(&mut fixture));
+}
+
+#[test]
+fn cancellation_that_would_be_rejected_does_not_stop_the_training() {
+    let mut fixture = training();
+    fixture.submit(5, 1).unwrap();
+    let repeated = |reply| WriteRequest::CancelLater {
+        job: job_id("talk-1"),
+        reason: "enough".to_owned(),
+        origin: Some(origin(5)),
+        reply,
+    };
+    assert!(!fixture.request(repeated).unwrap());
+    assert!(!is_asked(&mut fixture, 0));
 }
 
 #[test]

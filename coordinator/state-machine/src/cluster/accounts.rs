@@ -4,10 +4,11 @@ use convoy_common::accounts::{AccountChange, Accounts, Actor, Role};
 use convoy_common::ids::UserName;
 
 use super::Cluster;
-use crate::command::{Command, CommandResult, Outcome};
+use crate::command::{Command, CommandResult, Envelope, Outcome};
 use crate::job::Job;
 use crate::node::Node;
 use crate::rejection::Rejection;
+use crate::text::TextField;
 
 impl Cluster {
     #[must_use]
@@ -24,6 +25,19 @@ impl Cluster {
         }
         self.end_quotas_of_revoked_users();
         Ok(Outcome::Done)
+    }
+
+    /// Whether the envelope passes the checks of its origin in [`Cluster::apply`]: its command is
+    /// no repetition of an earlier one, and its sender may change the job that it names.
+    #[must_use]
+    pub fn admits_sender(&self, envelope: &Envelope) -> bool {
+        let Some(origin) = &envelope.origin else {
+            return true;
+        };
+        let actor = origin.actor.as_ref();
+        TextField::ClientId.check(&origin.client_id).is_ok()
+            && self.clients.is_new(&origin.clone().scoped())
+            && self.check_owner(&envelope.command, actor).is_ok()
     }
 
     /// Only an admin may change another user's job.

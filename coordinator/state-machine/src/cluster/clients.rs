@@ -24,6 +24,12 @@ struct ClientRecord {
 }
 
 impl Clients {
+    /// Whether [`Self::cached_result`] would return `None`.
+    pub(super) fn is_new(&self, origin: &Origin) -> bool {
+        let client = self.0.get(&origin.client_id);
+        client.is_none_or(|client| origin.sequence > client.sequence)
+    }
+
     /// The stored result for a retry, a rejection for a stale command, or `None` for a new command.
     pub(super) fn cached_result(&mut self, origin: &Origin, now: u64) -> Option<CommandResult> {
         let newest = self.0.get(&origin.client_id)?.sequence;
