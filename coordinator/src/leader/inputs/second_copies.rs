@@ -93,7 +93,7 @@ impl Inputs {
         nodes.retain(|node| {
             has_receiver(node)
                 && self.is_staying(node, round.cluster, round.sessions)
-                && !job.are_own_files_copied(node, round.cluster)
+                && !job.has_second_copy(node, round.cluster)
         });
         nodes
     }

@@ -256,9 +256,11 @@ fn files_of_an_ended_job_get_a_second_copy_so_that_either_node_may_be_lost() {
     site.complete_repair("n2");
     assert_eq!(site.agents["n2"].orders.repair, None);
     site.lose("n2");
+    site.connect("n3", store(&[]));
+    // The holder may only be rebooting.
+    assert_eq!(site.agents["n3"].orders.repair, None);
     site.forget("n2").unwrap();
 
-    site.connect("n3", store(&[]));
     site.complete_repair("n3");
     site.lose("n1");
     site.forget("n1").unwrap();

@@ -38,9 +38,13 @@ impl Job {
     /// Whether live nodes have a copy of all the job's files on `node`.
     #[must_use]
     pub fn are_files_copied_from(&self, node: &NodeId, cluster: &Cluster) -> bool {
-        // Files that were copied to `node` are not covered by the copies of its own files.
-        let has_original = |copy: &FileCopy| {
-            copy.is_second && cluster.node(&copy.source).is_some_and(Node::is_in_service)
+        let is_alive = |other: &NodeId| cluster.node(other).is_some_and(Node::is_alive);
+        // Files that were copied to `node` are not covered by the copies of its own files. Those of
+        // a second copy are still on their source, or wherever a drain has moved them from there.
+        let exists_elsewhere = |copy: &FileCopy| {
+            let mut holders = self.holders_for(&copy.source).flatten();
+            let is_moved = holders.any(|holder| holder != node && is_alive(holder));
+            copy.is_second && (is_alive(&copy.source) || is_moved)
         };
         let mut held = self
             .file_copies
@@ -48,20 +52,29 @@ impl Job {
             .filter(|copy| copy.holder.as_ref() == Some(node));
         let is_only_holder =
             self.holds_file_copies(node) && self.last_generation_on(node).is_none();
-        held.all(has_original) && (is_only_holder || self.are_own_files_copied(node, cluster))
+        held.all(exists_elsewhere) && (is_only_holder || self.are_own_files_on(node, is_alive))
     }
 
-    /// Whether another live node has a copy of the files that the job wrote on `node`.
+    /// Whether the files that the job wrote on `node` have a copy on another node. That node may be
+    /// down: until it is forgotten, it is expected back with its disk.
     #[must_use]
-    pub fn are_own_files_copied(&self, node: &NodeId, cluster: &Cluster) -> bool {
-        let last_generation = self.last_generation_on(node).unwrap_or_default();
-        let is_alive =
-            |holder: &NodeId| holder != node && cluster.node(holder).is_some_and(Node::is_alive);
-        self.file_copies.iter().any(|copy| {
-            copy.source == *node
-                && copy.generation >= last_generation
-                && copy.holder.as_ref().is_none_or(is_alive)
-        })
+    pub fn has_second_copy(&self, node: &NodeId, cluster: &Cluster) -> bool {
+        self.are_own_files_on(node, |holder| cluster.node(holder).is_some())
+    }
+
+    /// Whether another node that `counts` has a copy of the files that the job wrote on `node`.
+    fn are_own_files_on(&self, node: &NodeId, counts: impl Fn(&NodeId) -> bool) -> bool {
+        let mut holders = self.holders_for(node);
+        holders.any(|holder| holder.is_none_or(|holder| holder != node && counts(holder)))
+    }
+
+    /// The holder of each up-to-date copy of the files on `source`; `None` if it had no files.
+    fn holders_for(&self, source: &NodeId) -> impl Iterator<Item = Option<&NodeId>> {
+        let last_generation = self.last_generation_on(source).unwrap_or_default();
+        let is_current =
+            move |copy: &&FileCopy| copy.source == *source && copy.generation >= last_generation;
+        let copies = self.file_copies.iter().filter(is_current);
+        copies.map(|copy| copy.holder.as_ref())
     }
 
     /// Whether the job's files were copied from another node to this one.

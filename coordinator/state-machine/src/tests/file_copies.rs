@@ -67,6 +67,19 @@ fn copy_does_not_count_once_its_holder_is_lost_or_found_empty() {
 }
 
 #[test]
+fn holder_of_a_second_copy_is_not_missed_once_a_drain_has_moved_the_originals() {
+    let mut scenario = copied_to_b();
+    scenario.apply_ok(copied("a", Some("c")));
+    scenario.apply_ok(node_lost("a", 1));
+    scenario.apply_ok(node_lost("b", 2));
+    let mut job = scenario.job().clone();
+    job.file_copies[0].is_second = true;
+    assert!(job.are_files_copied_from(&node("b"), &scenario.cluster));
+    scenario.apply_ok(node_lost("c", 3));
+    assert!(!job.are_files_copied_from(&node("b"), &scenario.cluster));
+}
+
+#[test]
 fn drain_of_a_replaced_disk_keeps_the_record_of_the_old_one() {
     let mut scenario = copied_to_b();
     scenario.apply_ok(copied("a", None));
