@@ -213,7 +213,7 @@ def after_step(model, progress):
 
 #[test]
 #[ignore = "starts PyTorch four times"]
-fn long_new_machine_names_an_edit_and_moves_to_another_cpu_at_the_first_try() {
+fn long_new_machine_refuses_an_edit_and_moves_to_another_cpu_at_the_first_try() {
     let bucket = MockBucket::start();
     let machine = |code: &str| {
         let mut job = ScriptJob::tiny(code)?;
@@ -231,12 +231,15 @@ fn long_new_machine_names_an_edit_and_moves_to_another_cpu_at_the_first_try() {
     };
     first.expect(&format!("{run} --pause-after-epoch 1"), 0, &[]);
 
+    let first_script = fs::read_to_string(first.path("train.py")).unwrap();
     let second = machine("").unwrap();
     second.write("train.py", &TINY_SCRIPT.replace("=0.02", "=0.05"));
     second.expect(&run, 1, &["different results: train.py"]);
     second.write("train.py", &format!("{TINY_SCRIPT}\nimport yaml"));
     let pause = format!("{run} --pause-after-epoch 4");
-    second.expect(&pause, 0, &["with changed code: train.py"]);
+    second.expect(&pause, 1, &["with edited code: train.py"]);
+    second.write("train.py", &first_script);
+    second.expect(&pause, 0, &["continuing job train-1"]);
     assert!(second.bench.summary()["comparable_until_step"].is_null());
 
     let mut third = machine("").unwrap();

@@ -7,7 +7,7 @@
 use convoy_common::ids::WorkerRef;
 use convoy_common::script::CHANGED_CODE_ANNOTATION;
 use convoy_state_machine::Command;
-use convoy_state_machine::changed_code::{changed_files, edited_files};
+use convoy_state_machine::changed_code::{changed_files, edited_files, edited_script_error};
 use convoy_state_machine::job::Job;
 use convoy_state_machine::limits::MAX_ANNOTATIONS;
 use convoy_state_machine::numerics::NumericsClass;
@@ -15,7 +15,8 @@ use convoy_state_machine::numerics::NumericsClass;
 use super::JobContext;
 
 /// Returns a command that rejects a worker whose code differs from that of the others. If all
-/// agree, the command instead annotates the job with how their code differs from its original code.
+/// agree, the command instead annotates the job with how their code differs from its original code,
+/// or fails a job that has pinned edited code to continue from its bucket.
 pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
     let job = cx.job;
     // `own` is the job's recorded class, which describes its original code.
@@ -34,6 +35,9 @@ pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
     let reference = (job.members().find_map(|member| class_of(&member.worker)))
         .or_else(|| loaded().find(|class| edited_files(own, class).is_none()))
         .or_else(|| loaded().next())?;
+    if let Some(error) = edited_script_error(job, reference) {
+        return Some(cx.fail_command(error));
+    }
     let rejection = job.live_workers().find_map(|worker| {
         // A worker that has already trained is never rejected.
         let class = class_of(&worker).filter(|_| !job.was_member(&worker))?;

@@ -30,6 +30,25 @@ pub fn changed_files(before: &NumericsClass, now: &NumericsClass) -> Option<Stri
     list_names(&changed(before.script.as_ref()?, now.script.as_ref()?))
 }
 
+/// The error for a job that continues from a bucket with an edited script or module of its own.
+/// Other resumed jobs run their pinned code, whereas this one has pinned its code again. The names
+/// of modules from outside the job's code have a suffix, so they don't count.
+#[must_use]
+pub fn edited_script_error(job: &Job, now: &NumericsClass) -> Option<Diagnostic> {
+    let before = job.numerics.as_ref()?.script.as_ref()?;
+    let mut files = edited(before, now.script.as_ref()?);
+    files.retain(|file| file.is_used && file.name.ends_with(".py"));
+    let files = list_names(&files).filter(|_| job.is_untrained_continuation())?;
+    let id = &job.id;
+    let headline = format!("job {id} can't continue from its bucket with edited code: {files}");
+    let error = Diagnostic::error(Code::CHANGED_CODE, headline)
+        .hint("undo the change and rerun the command")
+        .hint(format!(
+            "or run `convoy fork {id}` to continue with the new code"
+        ));
+    Some(error)
+}
+
 struct ChangedFile<'a> {
     name: &'a str,
     /// Whether the script uses the file. Only such a file can have changed the canary's result.
