@@ -292,6 +292,21 @@ fn new_starts_python_once_and_chooses_the_keys_afresh_for_a_trainer() {
 }
 
 #[test]
+fn patience_of_a_script_with_several_metrics_needs_the_one_that_it_watches() {
+    let project = Project::with_report(&ScriptReport {
+        train_samples: 100,
+        validation_samples: 10,
+        metrics: vec!["accuracy".to_owned(), "loss".to_owned()],
+        needed_keys: [("training.patience".to_owned(), "3".to_owned())].into(),
+        ..ScriptReport::default()
+    });
+    project.expect("new train.py", 2, "--set training.best_by=NAME");
+    project.expect("new train.py --set training.best_by=loss", 0, "next:");
+    let spec = JobSpec::parse(&project.spec_text(), "train.toml").unwrap();
+    assert_eq!(spec.training.patience, Some(3));
+}
+
+#[test]
 fn validation_data_without_a_metric_keeps_no_best_checkpoint() {
     let project = Project::with_metrics(&[]);
     project.expect("new train.py", 0, "next:");

@@ -184,6 +184,26 @@ def test_epochs_are_taken_from_a_script_only_if_it_leaves_no_doubt(project, code
     assert project.tiny(code).choose("training.epochs").get("training.epochs") == epochs
 
 
+PLATEAU = """
+def optimizer(model, steps):
+    sgd = torch.optim.SGD(model.parameters(), lr=0.1)
+    return sgd, torch.optim.lr_scheduler.ReduceLROnPlateau(sgd, patience=PATIENCE)"""
+
+
+@pytest.mark.parametrize(
+    ("code", "patience"),
+    [
+        ("PATIENCE = 3\ndef old_loop(stale): return stale >= PATIENCE", 3),
+        (f"{OPTIONS}(early_stopping_patience=3)", 3),
+        (f"PATIENCE = 3{PLATEAU}", None),
+        (f"PATIENCE, EARLY_STOP_PATIENCE = 3, 7{PLATEAU}", 7),
+    ],
+    ids=["global", "option", "of a scheduler", "beside that of a scheduler"],
+)
+def test_patience_of_the_replaced_loop_is_taken_from_a_script(project, code, patience):
+    assert project.tiny(code).choose("training.patience").get("training.patience") == patience
+
+
 @pytest.mark.parametrize(
     ("code", "parameters", "batch"),
     [

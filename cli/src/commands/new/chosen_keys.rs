@@ -30,6 +30,7 @@ pub(super) const DATA_SHARDS: &str = "training.data_shards";
 pub(super) const DROP_LAST: &str = "training.drop_last";
 pub(super) const PRECISION: &str = "training.precision";
 pub(super) const BEST_BY: &str = "training.best_by";
+pub(super) const PATIENCE: &str = "training.patience";
 const SEED: &str = "training.seed";
 const EVALUATION_INTERVAL: &str = "training.evaluate_every_steps";
 
@@ -37,7 +38,7 @@ const FROM_TRAINER: Option<&str> = Some("from the script's Trainer");
 
 /// Each key that a script can choose, with the comment for its line in the spec. Keys without a
 /// comment are already part of the spec template, so `lines` skips them.
-const KEYS: [(&str, Option<&str>); 25] = [
+const KEYS: [(&str, Option<&str>); 26] = [
     (
         MAIN,
         Some("the script runs as __main__ until its Trainer starts training"),
@@ -73,6 +74,7 @@ const KEYS: [(&str, Option<&str>); 25] = [
     (PRECISION, FROM_TRAINER),
     (DROP_LAST, FROM_TRAINER),
     (SEED, FROM_TRAINER),
+    (PATIENCE, Some("from the script")),
     (BEST_BY, FROM_TRAINER),
     ("training.best_is", FROM_TRAINER),
     (KEEP_BEST, None),

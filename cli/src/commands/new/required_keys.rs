@@ -1,11 +1,11 @@
-//! Refuses to write a script's spec without a length or a batch size from the script or the user.
-//! Convoy has no defaults for these, since any would be a training that nobody wrote.
+//! Refuses to write a script's spec without a length, a batch size or the metric of its early
+//! stopping. Convoy has no defaults for these, since any would be a training that nobody wrote.
 
 use convoy_cli::failure::UsageError;
-use convoy_cli::formatting::count;
+use convoy_cli::formatting::{count, printable};
 use convoy_common::script::ScriptReport;
 
-use super::chosen_keys::{BATCH, EPOCHS, STEPS, is_given};
+use super::chosen_keys::{BATCH, BEST_BY, EPOCHS, MAIN, PATIENCE, STEPS, is_given};
 use super::script_template::Template;
 use crate::arguments::NewArguments;
 use crate::script_check::gpu_memory_bytes;
@@ -30,6 +30,12 @@ pub(super) fn check(
         missing.push("batch size");
         let meaning = describe_batch(template.data_shards(), report, arguments.gpus);
         flags.push(format!("--set {BATCH}=N ({meaning})"));
+    }
+    let stops_early = template.chosen.has(PATIENCE) && !template.chosen.has(MAIN);
+    if stops_early && !is_known(BEST_BY) && report.metrics.len() > 1 {
+        missing.push("metric for the early stopping");
+        let names = printable(&report.metrics.join(", "));
+        flags.push(format!("--set {BEST_BY}=NAME (one of {names})"));
     }
     if missing.is_empty() {
         return Ok(());

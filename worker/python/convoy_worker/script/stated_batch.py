@@ -1,8 +1,10 @@
-"""Finds the batch size, the number of epochs and the seed that a script states in its own code, so
-that `convoy new` can write them into the spec. Where a script leaves doubt, that command asks.
+"""Finds the batch size, the number of epochs, the patience and the seed that a script states in its
+own code, so that `convoy new` can write them into the spec. Where a script leaves doubt, that
+command asks.
 """
 
 import argparse
+import ast
 import inspect
 import os
 import types
@@ -10,6 +12,7 @@ import types
 import torch
 
 from convoy_worker.process.needed_keys import need
+from convoy_worker.script.call_graph import CallGraph, name_of
 from convoy_worker.script.script import Script
 
 # A larger value is assumed not to be a batch size.
@@ -38,6 +41,7 @@ ACCUMULATION_NAMES = (
 )
 EPOCH_NAMES = ("epochs", "num_epochs", "n_epochs", "max_epochs", "num_train_epochs")
 STEP_LIMIT_NAMES = ("max_steps", "max_train_steps", "train_steps", "max_iters", "max_iter")
+PATIENCE_NAMES = ("patience", "early_stopping_patience", "early_stop_patience", "es_patience")
 
 
 def stated_batch(script: Script, data_shards: int) -> int | None:
@@ -75,6 +79,28 @@ def stated_epochs(script: Script) -> int | None:
     if stated_values(script, STEP_LIMIT_NAMES):
         return None
     return only_count(stated_values(script, EPOCH_NAMES))
+
+
+def stated_patience(script: Script) -> int | None:
+    """The patience of the loop that Convoy replaces. A value that the script's functions read has
+    another use, as for a `ReduceLROnPlateau`.
+    """
+    if not stated_values(script, PATIENCE_NAMES):
+        return None
+    graph = CallGraph(script)
+    starts = [function for function in graph.functions if function.name in script.functions]
+    nodes = [node for function in graph.reached_from(starts) for node in ast.walk(function.node)]
+    used = {name_of(node).lower() for node in nodes}
+    return only_count(stated_values(script, tuple(set(PATIENCE_NAMES) - used)))
+
+
+def suggest_training_keys(script: Script) -> None:
+    """Has `convoy new` copy what a ported script states. Call this right after its import."""
+    suggest_seed()
+    if epochs := stated_epochs(script):
+        need("training.epochs", epochs)
+    if patience := stated_patience(script):
+        need("training.patience", patience)
 
 
 def suggest_seed() -> None:

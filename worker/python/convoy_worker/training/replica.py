@@ -33,14 +33,13 @@ from convoy_worker.objects.attributes import Attributes
 from convoy_worker.process import versions
 from convoy_worker.process.errors import Code, ScriptError, explaining_memory
 from convoy_worker.process.lifecycle import importing_torch
-from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import WarningLog
 from convoy_worker.script.original_loop import refuse_other_batches
 from convoy_worker.script.refusals import Refusals
 from convoy_worker.script.script import Adapt, Script
 from convoy_worker.script.seeding import Seeder
 from convoy_worker.script.sources import Sources
-from convoy_worker.script.stated_batch import declare_stated_batch, stated_epochs, suggest_seed
+from convoy_worker.script.stated_batch import declare_stated_batch, suggest_training_keys
 from convoy_worker.state.sharded_optimizer import replace_sharded_optimizer
 from convoy_worker.tensors.compilation import never_run_uncompiled, report_compilations
 from convoy_worker.tensors.gpu import digest_on
@@ -109,9 +108,7 @@ class Replica(CheckFiles, BatchLoading, ABC):
         self.script.notes += versions.PYTHON.notes(platform.python_version())
         self.script.notes += versions.TORCH.notes(torch.__version__)
         if not self.script.is_main:
-            suggest_seed()
-            if epochs := stated_epochs(self.script):
-                need("training.epochs", epochs)
+            suggest_training_keys(self.script)
         self.adapt_script()
         self.datasets = Datasets(self.script, self.seeder)
         self.sampler = None
