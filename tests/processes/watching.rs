@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::job_fixture::{JobShape, TrainingJob, complete_copies};
 
 /// Starts `convoy` in `folder`, pointed at the cluster.
-fn start(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> Run {
+pub(crate) fn start(cluster: &Cluster, folder: &Path, arguments: &[&str]) -> Run {
     let mut command = convoy();
     command
         .args(arguments)

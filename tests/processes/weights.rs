@@ -10,7 +10,7 @@ use harness::{TestBench, convoy, signal, write_dataset};
 use crate::cluster::Cluster;
 use crate::job_fixture::assert_clean_exit;
 use crate::leaders::start_node;
-use crate::watching::run_convoy;
+use crate::watching::{run_convoy, start};
 
 /// Two steps of a ResNet are enough.
 const IMAGES: u32 = 48;
@@ -137,7 +137,9 @@ fn check_best_was_not_kept(cluster: &Cluster, root: &std::path::Path, spec: &std
         Some(cli(&["checkpoint", "ls", "tiny-2"])).filter(|text| text.matches("step-").count() == 1)
     });
     assert!(listing.contains("of-kept"), "{listing}");
-    for text in [listing, cli(&["fetch", "tiny-2", "--best"])] {
+    let refused = start(cluster, root, &["fetch", "tiny-2", "--best"]).wait();
+    assert_eq!(refused.code, Some(1), "{}", refused.text);
+    for text in [listing, refused.text] {
         assert!(
             text.contains("was not kept; next time, set checkpoints.keep_best"),
             "{text}"

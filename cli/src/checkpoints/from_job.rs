@@ -47,6 +47,9 @@ pub(crate) async fn read(
     loop {
         let committed = select_checkpoint(&view, choice)?;
         let step = committed.step;
+        if choice.best {
+            check_is_best(&view, step)?;
+        }
         check(step)?;
         let error = match read_committed(job, &view, committed).await {
             Ok(checkpoint) => {
@@ -121,8 +124,19 @@ async fn read_from_disks(
 /// The manifest of the best checkpoint; reads no slices.
 pub(super) fn best_manifest(view: &v1::JobView) -> anyhow::Result<Manifest> {
     let best = manifest_from_proto(select_checkpoint(view, BEST)?)?;
+    check_is_best(view, best.step.0)?;
     warn_unless_best(view);
     Ok(best)
+}
+
+/// Fails if a better epoch than that of the checkpoint at `step` has no checkpoint.
+fn check_is_best(view: &v1::JobView, step: u64) -> Result<(), Diagnostic> {
+    let Some(note) = convoy_status::Job::from(view.clone()).best_not_kept else {
+        return Ok(());
+    };
+    let headline = format!("job {}: {note}", view.job_id);
+    let hint = format!("use --step {step} for the best checkpoint that exists");
+    Err(Diagnostic::error(Code::INVALID_CHECKPOINT, headline).hint(hint))
 }
 
 /// Warns if a better checkpoint than the best one that is left was lost or not kept.
