@@ -72,7 +72,13 @@ impl Evaluation {
     /// The accuracy on [`Self::split`], from 0 to 1.
     #[must_use]
     pub fn accuracy(&self) -> Option<f64> {
-        Some(self.correct? as f64 / self.samples.max(1) as f64)
+        let counted = self.correct? as f64 / self.samples.max(1) as f64;
+        // A Trainer's validation data without a length counts as one sample, so the count of
+        // correct ones is only 0 or 1.
+        let reported = self.results.iter().find(|metric| metric.name == ACCURACY);
+        let reported = reported.and_then(|metric| metric.test);
+        let is_better = |value: &f64| self.samples == 1 && (0.0..=1.0).contains(value);
+        Some(reported.filter(is_better).unwrap_or(counted))
     }
 
     /// Whether the job has a validation split beside its test split.
@@ -194,6 +200,21 @@ mod tests {
         };
         assert_eq!(text(false), "test loss 0.5000");
         assert_eq!(text(true), "validation loss 0.5000");
+    }
+
+    #[test]
+    fn accuracy_on_data_without_a_length_is_not_rounded_to_its_one_sample() {
+        let mut evaluation = Evaluation::from(v1::Evaluation {
+            samples: 1,
+            correct: 1,
+            ..Default::default()
+        });
+        evaluation.results = vec![Metric {
+            name: ACCURACY.to_owned(),
+            test: Some(0.75),
+            validation: None,
+        }];
+        assert_eq!(evaluation.accuracy(), Some(0.75));
     }
 
     #[test]
