@@ -1,11 +1,14 @@
 //! Removes secrets from URLs and job specs before they are displayed or logged.
 
 mod arguments;
+mod tokens;
 
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+pub use self::arguments::{AmbiguousArgument, ambiguous_arguments};
+pub use self::tokens::has_known_token;
 use crate::inputs::Digest;
 
 /// Replaces the value of a secret variable in a [`redacted_spec`].

@@ -15,7 +15,7 @@ use convoy_cli::failure::diagnose;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::inputs::{InputKind, Pins};
-use convoy_common::redaction::masked_spec;
+use convoy_common::redaction::{MASK, ambiguous_arguments, masked_spec};
 use convoy_common::spec::{JobSpec, WeightsSource};
 use convoy_coordinator::backup::Backup;
 use convoy_coordinator::{Checkpoint, JobRecord, decode_record};
@@ -266,8 +266,16 @@ pub fn is_same_job(json: &str, spec: &JobSpec, folder: &Path) -> bool {
         spec.elastic.learn_timeouts = false;
         Some(spec)
     };
-    let own = spec.to_json().ok().and_then(|json| essence(&json));
-    own.is_some() && own == essence(json)
+    let Ok(own_json) = spec.to_json() else {
+        return false;
+    };
+    // `essence` masks these arguments, but an open job or an older record still has their values.
+    let own_arguments = ambiguous_arguments(&own_json);
+    let mut pairs = ambiguous_arguments(json).into_iter().zip(own_arguments);
+    let own = essence(&own_json);
+    own.is_some()
+        && own == essence(json)
+        && pairs.all(|(earlier, now)| earlier == now || earlier.value == MASK)
 }
 
 impl StoredJob {

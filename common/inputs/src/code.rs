@@ -164,7 +164,7 @@ impl CodeFiles {
         notes
     }
 
-    /// Checks that the code may be sent to a cluster.
+    /// Checks that the code may be sent to a cluster or a bucket.
     ///
     /// # Errors
     /// If a file contains a secret and can't be left out.
@@ -175,7 +175,7 @@ impl CodeFiles {
         let names = short_list(self.exposed.iter().map(|name| format!("{name:?}")));
         let headline = format!("the code can't be uploaded, because there is a secret in {names}");
         Err(Diagnostic::error(Code::CODE_UPLOAD, headline)
-            .cause("nodes keep a job's code, and all users see its lines in stack traces")
+            .cause("nodes and buckets keep a job's code, and all users see its lines in stack traces")
             .hint("move the secret to [env], and read it from os.environ; for a private package index, set UV_INDEX there")
             .hint("if the job doesn't need the file, add it to .convoyignore"))
     }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::SECRET_SUFFIXES;
+use super::{MASK, SECRET_SUFFIXES, has_known_token};
 
 /// The keys of a spec that hold command lines, as JSON pointers.
 const COMMAND_LINES: [&str; 3] = [
@@ -15,8 +15,45 @@ const COMMAND_LINES: [&str; 3] = [
 const ORDINARY_WORDS: &str = "BOS CAPTION CLASS CLS EOS IMAGE INPUT LABEL MASK MAX METRIC OUTPUT \
                               PAD PLACEHOLDER SEP SORT TARGET TEXT UNK";
 
+/// After one of these words, `token` and `key` mean a credential.
+const CREDENTIAL_WORDS: &str = "ACCESS API AUTH HF HUB PRIVATE SECRET WANDB";
+
+/// Stands for the name of an argument that is secret because of its value.
+const KNOWN_TOKEN: &str = "secret";
+
+/// Gets the name and the value of a secret argument, and returns the text to put in its place.
+type Mask<'a> = dyn FnMut(&str, &str) -> String + 'a;
+
+/// An argument or parameter that is hidden because of its name, but may be an ordinary setting.
+#[derive(Debug, PartialEq, Eq)]
+pub struct AmbiguousArgument {
+    pub name: String,
+    pub value: String,
+}
+
+/// The secret arguments of a spec's JSON that are not clearly credentials, such as `--prompt_key`.
+#[must_use]
+pub fn ambiguous_arguments(json: &str) -> Vec<AmbiguousArgument> {
+    let mut spec = serde_json::from_str(json).unwrap_or_default();
+    let mut found = Vec::new();
+    replace(&mut spec, &mut |name, value| {
+        if !is_credential_name(name) {
+            found.push(AmbiguousArgument {
+                name: name.to_owned(),
+                value: value.to_owned(),
+            });
+        }
+        value.to_owned()
+    });
+    found
+}
+
 /// Replaces each secret value in the command lines and `python.parameters` of `spec` with `mask`.
 pub(super) fn hide(spec: &mut Value, mask: &str) {
+    replace(spec, &mut |_, _| mask.to_owned());
+}
+
+fn replace(spec: &mut Value, mask: &mut Mask<'_>) {
     for pointer in COMMAND_LINES {
         if let Some(Value::Array(arguments)) = spec.pointer_mut(pointer) {
             hide_in_command_line(arguments, mask);
@@ -27,18 +64,33 @@ pub(super) fn hide(spec: &mut Value, mask: &str) {
     }
 }
 
-fn is_secret_name(name: &str) -> bool {
+/// If `name` ends like a secret, returns the word before that ending, in upper case.
+fn qualifier(name: &str) -> Option<String> {
     let name = name.to_uppercase();
-    let mut stems = SECRET_SUFFIXES
-        .iter()
-        .filter_map(|suffix| name.strip_suffix(suffix));
-    stems.any(|stem| {
-        let mut words = stem.split(['-', '_', '.']).filter(|word| !word.is_empty());
-        let qualifier = words.next_back().unwrap_or_default();
-        ORDINARY_WORDS
-            .split_whitespace()
-            .all(|word| word != qualifier)
-    })
+    let mut suffixes = SECRET_SUFFIXES.iter();
+    let stem = suffixes.find_map(|suffix| name.strip_suffix(suffix))?;
+    let mut words = stem.split(['-', '_', '.']).filter(|word| !word.is_empty());
+    Some(words.next_back().unwrap_or_default().to_owned())
+}
+
+fn is_among(words: &str, word: &str) -> bool {
+    words.split_whitespace().any(|other| other == word)
+}
+
+fn is_secret_name(name: &str) -> bool {
+    qualifier(name).is_some_and(|word| !is_among(ORDINARY_WORDS, &word))
+}
+
+fn is_credential_name(name: &str) -> bool {
+    let name = name.to_uppercase();
+    name.ends_with("SECRET")
+        || name.ends_with("PASSWORD")
+        || qualifier(&name).is_some_and(|word| is_among(CREDENTIAL_WORDS, &word))
+}
+
+/// A masked value counts too, so that a masked spec shows that it lacks one.
+fn is_secret_value(text: &str) -> bool {
+    text == MASK || has_known_token(text)
 }
 
 /// Whether the next word is this flag's secret value, unless it is a flag itself.
@@ -46,25 +98,25 @@ fn is_secret_flag(word: &str) -> bool {
     word.starts_with('-') && !word.contains('=') && is_secret_name(word)
 }
 
-fn hide_in_command_line(arguments: &mut [Value], mask: &str) {
-    let mut follows_flag = false;
+fn hide_in_command_line(arguments: &mut [Value], mask: &mut Mask<'_>) {
+    let mut previous_flag: Option<String> = None;
     for argument in arguments {
         let Value::String(text) = argument else {
             continue;
         };
-        let is_value = follows_flag && !text.starts_with("--");
-        follows_flag = !is_value && is_secret_flag(text);
-        *text = match is_value {
-            true => mask.to_owned(),
-            false => hide_in_words(text, mask),
-        };
+        if let Some(flag) = previous_flag.take().filter(|_| !text.starts_with("--")) {
+            *text = mask(&flag, text);
+            continue;
+        }
+        previous_flag = is_secret_flag(text).then(|| text.clone());
+        *text = hide_in_words(text, mask);
     }
 }
 
 /// Handles `name=value`, and a whole command line in one argument, as after `sh -c`.
-fn hide_in_words(text: &str, mask: &str) -> String {
+fn hide_in_words(text: &str, mask: &mut Mask<'_>) -> String {
     let mut shown = String::new();
-    let mut follows_flag = false;
+    let mut previous_flag = None;
     for piece in text.split_inclusive(char::is_whitespace) {
         let word = piece.trim_end();
         if word.is_empty() {
@@ -72,24 +124,27 @@ fn hide_in_words(text: &str, mask: &str) -> String {
             continue;
         }
         let assignment = word.split_once('=');
-        if follows_flag && !word.starts_with("--") {
-            shown.push_str(mask);
-        } else if let Some((name, _)) = assignment.filter(|(name, _)| is_secret_name(name)) {
-            shown.push_str(&format!("{name}={mask}"));
+        if let Some(flag) = previous_flag.filter(|_| !word.starts_with("--")) {
+            shown.push_str(&mask(flag, word));
+        } else if let Some((name, value)) = assignment.filter(|(name, _)| is_secret_name(name)) {
+            shown.push_str(&format!("{name}={}", mask(name, value)));
+        } else if is_secret_value(word) {
+            shown.push_str(&mask(KNOWN_TOKEN, word));
         } else {
             shown.push_str(word);
         }
         shown.push_str(&piece[word.len()..]);
-        follows_flag = is_secret_flag(word);
+        previous_flag = is_secret_flag(word).then_some(word);
     }
     shown
 }
 
-fn hide_in_parameters(parameters: &mut Value, mask: &str) {
+fn hide_in_parameters(parameters: &mut Value, mask: &mut Mask<'_>) {
     for (name, value) in parameters.as_object_mut().into_iter().flatten() {
-        match value.is_string() && is_secret_name(name) {
-            true => *value = mask.into(),
-            false => hide_in_parameters(value, mask),
+        match value.as_str() {
+            Some(text) if is_secret_name(name) => *value = mask(name, text).into(),
+            Some(text) if is_secret_value(text) => *value = mask(KNOWN_TOKEN, text).into(),
+            Some(_) | None => hide_in_parameters(value, mask),
         }
     }
 }
@@ -122,6 +177,26 @@ mod tests {
             };
             assert_eq!(hidden(spec(given)), spec(shown));
         }
+    }
+
+    #[test]
+    fn token_of_a_known_service_is_hidden_under_any_name() {
+        let spec = |value: &str| json!({"python": {"arguments": ["--hf_auth", value], "parameters": {"login": value}}});
+        assert_eq!(hidden(spec(&format!("hf_{}", "qW".repeat(17)))), spec("*"));
+        assert!(crate::redaction::has_masked_argument(
+            &spec(MASK).to_string()
+        ));
+    }
+
+    #[test]
+    fn only_hidden_arguments_that_may_be_settings_are_ambiguous() {
+        let line = "--hub_token a --prompt_key b --db-password=c --pad_token d --use_token";
+        let arguments = Vec::from_iter(line.split(' '));
+        let parameters = json!({"apiKey": "e", "start_token": "f"});
+        let spec = json!({"python": {"arguments": arguments, "parameters": parameters}});
+        let found = ambiguous_arguments(&spec.to_string()).into_iter();
+        let found = Vec::from_iter(found.map(|found| format!("{} {}", found.name, found.value)));
+        assert_eq!(found, ["--prompt_key b", "start_token f"]);
     }
 
     #[test]

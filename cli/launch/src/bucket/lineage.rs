@@ -12,6 +12,7 @@ use convoy_common::bucket::DATA_ANNOTATION;
 use convoy_common::diagnostic::{Code, Diagnostic};
 use convoy_common::ids::JobId;
 use convoy_common::inputs::InputKind;
+use convoy_common::redaction::ambiguous_arguments;
 use convoy_common::scheduling::JobRequest;
 use convoy_common::spec::JobSpec;
 use convoy_common::units::short_list;
@@ -40,6 +41,9 @@ impl Lineage {
         earlier: Option<StoredJob>,
         data: Option<FileList>,
     ) -> anyhow::Result<Self> {
+        if earlier.is_none() {
+            check_arguments(spec)?;
+        }
         let mut data_digest = data.map(|list| {
             let mut hasher = blake3::Hasher::new();
             for content in list.entries().filter_map(|(_, entry)| entry.kind.content()) {
@@ -115,6 +119,23 @@ impl Lineage {
         }
         Ok(job)
     }
+}
+
+/// Refuses an argument that may change the training, but whose value the bucket does not store.
+/// Not even a digest can be stored, since that would let a reader test guesses of a real secret.
+fn check_arguments(spec: &JobSpec) -> anyhow::Result<()> {
+    let Some(argument) = ambiguous_arguments(&spec.to_json()?).pop() else {
+        return Ok(());
+    };
+    let name = argument.name;
+    let headline = format!(
+        "{name:?} is named like a secret, so the bucket would not store its value, and a resumed \
+         job could not notice a change"
+    );
+    let error = Diagnostic::error(Code::INVALID_VALUE, headline)
+        .hint("if it is a secret, pass it in [env], and read it from os.environ")
+        .hint("otherwise make its value the script's default, or give it a name that does not end in `key` or `token`");
+    Err(error.into())
 }
 
 fn different_data(address: &str) -> Diagnostic {

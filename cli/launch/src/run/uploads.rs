@@ -1,6 +1,7 @@
 //! The extra steps of a run that keeps its checkpoints in a bucket. Before it starts, it looks
 //! there for a job to continue. Before it exits, it waits until its last checkpoint is uploaded.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
@@ -8,6 +9,7 @@ use convoy_cli::audit::audit_job;
 use convoy_cli::display::Screen;
 use convoy_cli::failure::{emit, error_line};
 use convoy_cli::formatting::one_line;
+use convoy_cli::inputs::code_files;
 use convoy_cli::summary::{Outcome, RunSummary};
 use convoy_cli::{Interrupt, Interrupts, block_on, summary};
 use convoy_client::JobsClient;
@@ -15,6 +17,7 @@ use convoy_client::parse_upload_note;
 use convoy_common::bucket::{UploadedCheckpoint, is_bucket};
 use convoy_common::diagnostic::{Code, Diagnostic, Severity};
 use convoy_common::ids::{Generation, JobId, StepIndex};
+use convoy_common::spec::JobSpec;
 
 use super::bucket_access::starts_from_bucket;
 use super::data_digest::hash_local_data;
@@ -86,10 +89,22 @@ pub(super) async fn lineage(prepared: &PreparedRun<'_>) -> anyhow::Result<Lineag
             Diagnostic::error(Code::JOB_STATE, "there is nothing to resume in the bucket")
                 .hint("omit --resume to start over")
         );
+        if earlier.is_none() {
+            check_code(&spec, &folder)?;
+        }
         Lineage::new(&spec, earlier, data)
     };
     // Use a blocking thread, because the embedded coordinator runs on the current one.
     tokio::task::spawn_blocking(find).await?
+}
+
+/// Refuses code with a secret, since the bucket would store it.
+fn check_code(spec: &JobSpec, folder: &Path) -> Result<(), Diagnostic> {
+    let mut spec = spec.clone();
+    spec.resolve_paths(folder);
+    // A fork may run pinned code that is not in this folder.
+    let code = spec.python.as_ref().and_then(|_| code_files(&spec).ok());
+    code.map_or(Ok(()), |code| code.check_shareable())
 }
 
 /// Waits until the bucket has the job's last checkpoint. If the upload fails, a run that would have

@@ -2,7 +2,6 @@
 //! the description of the job that is stored in the bucket. The job's inputs (code, weights and
 //! data) are downloaded later, by the agent.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context, bail};
@@ -158,11 +157,8 @@ fn check_author(
     stored: &StoredJob,
     spec: &JobSpec,
 ) -> anyhow::Result<()> {
-    // Skip `[env]`, since its values come from the current user and not from the bucket.
-    author.check_spec(&JobSpec {
-        env: BTreeMap::new(),
-        ..spec.clone()
-    })?;
+    // The bucket names the variables of `[env]`, and so chooses which of the user's the job gets.
+    author.check_spec(spec)?;
     let network = stored.record.inputs.get(&InputKind::Network);
     let Some(id) = network.filter(|_| !author.is_trusted()) else {
         return Ok(());

@@ -8,7 +8,7 @@
 use std::path::Path;
 
 use convoy_common::limits::MAX_SPEC_BYTES;
-use convoy_common::redaction::{redacted, redacted_spec};
+use convoy_common::redaction::{has_known_token, redacted, redacted_spec};
 use convoy_common::spec::JobSpec;
 
 use super::rules::read_text;
@@ -28,22 +28,6 @@ pub(super) const CREDENTIAL_PATTERNS: &str = "
 const PRIVATE_KEY_MARKER: &str = "PRIVATE KEY-----";
 /// Shorter values are not searched for: they may be ordinary words, which many files contain.
 const MIN_SECRET_BYTES: usize = 16;
-/// How the tokens of Hugging Face, GitHub, GitLab, OpenAI, Anthropic and W&B begin.
-const TOKEN_PREFIXES: [&str; 8] = [
-    "hf_",
-    "ghp_",
-    "gho_",
-    "github_pat_",
-    "glpat-",
-    "sk-proj-",
-    "sk-ant-",
-    "wandb_v1_",
-];
-/// GitLab's tokens are the shortest.
-const MIN_TOKEN_BYTES: usize = 20;
-/// The id of an AWS key, beside which its secret usually stands.
-const AWS_KEY_PREFIX: &str = "AKIA";
-const AWS_KEY_BYTES: usize = 20;
 const WANDB_KEY_BYTES: usize = 40;
 /// Shorter passwords in code are usually examples, such as `user:secret@host`.
 const MIN_PASSWORD_BYTES: usize = 8;
@@ -105,10 +89,8 @@ pub(super) fn has_credential(text: &str) -> bool {
         .split(PRIVATE_KEY_MARKER)
         .skip(1)
         .any(begins_with_pem_line);
-    let is_boundary =
-        |symbol: char| !symbol.is_ascii_alphanumeric() && !['_', '-'].contains(&symbol);
     has_key
-        || text.split(is_boundary).any(is_token)
+        || has_known_token(text)
         || text.lines().any(has_wandb_key)
         || user_infos(text).any(has_literal_password)
 }
@@ -148,25 +130,6 @@ fn begins_with_pem_line(text: &str) -> bool {
         text.trim_start_matches(|symbol: char| symbol.is_whitespace() || QUOTES.contains(&symbol));
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/".contains(byte);
     text.bytes().take_while(is_base64).count() >= PEM_LINE_BYTES
-}
-
-/// Names and placeholders such as `hf_hub_download` or `hf_xxxx` lack a long run of random letters.
-fn is_token(word: &str) -> bool {
-    if word.starts_with(AWS_KEY_PREFIX) && word.len() == AWS_KEY_BYTES {
-        let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
-        return word.bytes().all(is_allowed)
-            && !word.ends_with("EXAMPLE")
-            && !word.ends_with("XXXX");
-    }
-    let rest = TOKEN_PREFIXES
-        .iter()
-        .find_map(|prefix| word.strip_prefix(prefix));
-    rest.is_some_and(|rest| {
-        let capitals = rest.bytes().filter(u8::is_ascii_uppercase).count();
-        let has_lower_case = rest.bytes().any(|byte| byte.is_ascii_lowercase());
-        // About half of a token's letters are capitals, and far fewer of a name's.
-        rest.len() >= MIN_TOKEN_BYTES && has_lower_case && capitals * 4 > rest.len()
-    })
 }
 
 /// Whether a file of this name lists Python packages or their indexes.
@@ -236,6 +199,8 @@ fn assigns_variable(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const AWS_KEY_PREFIX: &str = "AKIA";
 
     #[test]
     fn tokens_and_keys_are_found_but_names_and_placeholders_are_not() {
