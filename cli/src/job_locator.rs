@@ -81,6 +81,8 @@ pub(crate) struct LocatedJob {
     pub(crate) view: v1::JobView,
     /// Set only for a local run.
     pub(crate) work_dir: Option<PathBuf>,
+    /// Set only for a job that is read from its folder in a bucket.
+    pub(crate) bucket_address: Option<String>,
 }
 
 impl JobLocator {
@@ -136,7 +138,12 @@ impl JobLocator {
                         printable(&furthest.address)
                     )));
                 }
-                with_archive(job.open().await?, None, &job.record.id, action).await
+                let with_address = async |located: &LocatedJob| {
+                    let mut located = located.clone();
+                    located.bucket_address = Some(job.address.clone());
+                    action(&located).await
+                };
+                with_archive(job.open().await?, None, &job.record.id, with_address).await
             }
         }
     }
@@ -198,6 +205,7 @@ impl JobLocator {
                     jobs,
                     view,
                     work_dir,
+                    bucket_address: None,
                 })))
             }
             (Err(error), Some(work_dir)) if is_absent(&error) => Ok(Location::Run(work_dir)),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use convoy_checkpoint::{FolderClaim, owner_of};
 use convoy_cli::display::TransferBar;
-use convoy_cli::failure::emit;
+use convoy_cli::failure::{emit, error_text};
 use convoy_cli::formatting::one_line;
 use convoy_client::ClientError;
 use convoy_common::diagnostic::{Code, Diagnostic};
@@ -21,6 +21,7 @@ use convoy_files::FileError;
 use convoy_inputs::Progress;
 use convoy_replay::losses::{self, MAGIC, StepLosses};
 
+use crate::bucket_files::BucketFiles;
 use crate::job_locator::LocatedJob;
 
 /// Enough for a step with millions of samples. If this many bytes contain no complete record, the
@@ -53,6 +54,8 @@ pub(crate) struct LossReader {
     decoders: BTreeMap<String, Decoder>,
     /// The nodes for which any request of the latest read failed.
     absent_nodes: BTreeSet<NodeId>,
+    /// The offline nodes that were looked up in the job's bucket, and whether it had all.
+    in_bucket: BTreeMap<NodeId, bool>,
 }
 
 impl LossReader {
@@ -152,7 +155,9 @@ impl LossReader {
             let node = NodeId::try_from(name)?;
             let mut listed = job.jobs.list_loss_files(&job.id, &node).await;
             // A node whose files were copied elsewhere is not needed, so it may be offline.
-            if is_copied && matches!(listed, Err(ClientError::Rejected { .. })) {
+            if matches!(listed, Err(ClientError::Rejected { .. }))
+                && (is_copied || self.read_from_bucket(job, &node, progress, visit))
+            {
                 listed = Ok(Vec::new());
             }
             if listed.is_ok() {
@@ -188,6 +193,31 @@ impl LossReader {
             }
         }
         Ok(())
+    }
+
+    /// Reads the files that an offline node has uploaded, and returns whether those are all.
+    fn read_from_bucket(
+        &mut self,
+        job: &LocatedJob,
+        node: &NodeId,
+        progress: &Progress,
+        visit: &mut impl FnMut(StepLosses),
+    ) -> bool {
+        if let Some(is_complete) = self.in_bucket.get(node) {
+            return *is_complete;
+        }
+        let mut read = || {
+            let folder = tempfile::tempdir()?;
+            let is_complete = BucketFiles::download_losses(job, node, folder.path())?;
+            self.read_folder(folder.path(), progress, visit)?;
+            anyhow::Ok(is_complete)
+        };
+        let is_complete = read().unwrap_or_else(|error| {
+            emit(&Diagnostic::warning(Code::REMOTE_STORE, error_text(&error)));
+            false
+        });
+        self.in_bucket.insert(node.clone(), is_complete);
+        is_complete
     }
 
     /// Returns `None` if the request for `node` was rejected, and warns once that the node is

@@ -3,6 +3,7 @@
 //! **Boundary:** user interface only. This crate does no training or scheduling.
 
 mod arguments;
+mod bucket_files;
 mod checkpoints;
 mod commands;
 mod html;

@@ -1,5 +1,7 @@
 //! Lists and downloads the files that a job's script has written, on whichever nodes they are.
 
+mod from_bucket;
+
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -17,6 +19,7 @@ use convoy_inputs::Progress;
 use convoy_proto::v1;
 use futures::{StreamExt, TryStreamExt, stream};
 
+use self::from_bucket::BucketCopy;
 use crate::job_locator::LocatedJob;
 
 /// The limit per node. The list is held in memory, and a faulty agent could send pages forever.
@@ -52,6 +55,8 @@ pub(crate) struct Version {
 struct Source {
     node: String,
     file: v1::OutputFile,
+    /// Set if the file is read from the job's bucket instead of the node.
+    in_bucket: Option<BucketCopy>,
 }
 
 struct NodeFiles {
@@ -119,34 +124,42 @@ impl Listing {
 
     pub(crate) fn add(&mut self, node: &str, files: Vec<v1::OutputFile>) {
         for file in files {
-            let (origin, path) = origin_and_path(node, &file);
-            let versions = self.files.entry(path).or_default();
-            let is_same_file = |version: &Version| {
-                let is_shared = version.sources.iter().any(|source| source.file == file);
-                // Draining a node copies its files elsewhere, and preserves their size and
-                // modification time.
-                let is_copy = version.origin == origin
-                    && version.bytes == file.bytes
-                    && version.modified_unix_s == file.modified_unix_s;
-                is_shared || is_copy
-            };
-            // Find the version that this file belongs to, or insert a new one, newest first.
-            let index = versions.iter().position(is_same_file).unwrap_or_else(|| {
-                let is_newer = |other: &Version| other.modified_unix_s >= file.modified_unix_s;
-                let index = versions.partition_point(is_newer);
-                let version = Version {
-                    origin,
-                    bytes: file.bytes,
-                    modified_unix_s: file.modified_unix_s,
-                    sources: Vec::new(),
-                    local_file: None,
-                };
-                versions.insert(index, version);
-                index
+            self.add_source(Source {
+                node: node.to_owned(),
+                file,
+                in_bucket: None,
             });
-            let node = node.to_owned();
-            versions[index].sources.push(Source { node, file });
         }
+    }
+
+    fn add_source(&mut self, source: Source) {
+        let file = &source.file;
+        let (origin, path) = origin_and_path(&source.node, file);
+        let versions = self.files.entry(path).or_default();
+        let is_same_file = |version: &Version| {
+            let is_shared = version.sources.iter().any(|other| other.file == *file);
+            // Draining a node copies its files elsewhere, and preserves their size and
+            // modification time.
+            let is_copy = version.origin == origin
+                && version.bytes == file.bytes
+                && version.modified_unix_s == file.modified_unix_s;
+            is_shared || is_copy
+        };
+        // Find the version that this file belongs to, or insert a new one, newest first.
+        let index = versions.iter().position(is_same_file).unwrap_or_else(|| {
+            let is_newer = |other: &Version| other.modified_unix_s >= file.modified_unix_s;
+            let index = versions.partition_point(is_newer);
+            let version = Version {
+                origin,
+                bytes: file.bytes,
+                modified_unix_s: file.modified_unix_s,
+                sources: Vec::new(),
+                local_file: None,
+            };
+            versions.insert(index, version);
+            index
+        });
+        versions[index].sources.push(source);
     }
 }
 
@@ -257,6 +270,9 @@ impl Source {
         spool: &mut File,
         progress: &Progress,
     ) -> anyhow::Result<()> {
+        if let Some(copy) = &self.in_bucket {
+            return copy.download(spool, progress);
+        }
         for _ in 0..MAX_ATTEMPTS {
             spool.set_len(0)?;
             spool.rewind()?;

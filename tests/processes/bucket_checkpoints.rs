@@ -213,6 +213,55 @@ fn long_machine_without_any_file_continues_a_script_by_its_address() {
 }
 
 #[test]
+#[ignore = "starts PyTorch twice"]
+fn long_output_files_outlive_their_machine_and_go_only_on_request() {
+    let code = "
+import os, pathlib
+def after_step(model, progress, prompt_key=''):
+    pathlib.Path(os.environ['CONVOY_OUTPUT_DIR'], 'step.txt').write_text(str(progress.step))";
+    let Some(mut job) = ScriptJob::tiny(code) else {
+        return;
+    };
+    let bucket = MockBucket::start();
+    let variables = bucket.variables().into_iter();
+    job.variables
+        .extend(variables.map(|(name, value)| (name, value.into())));
+    let run = "run train.toml --workers 1 --set checkpoints.folder=s3://b/runs";
+    let ambiguous = format!("{run} --set python.parameters.prompt_key=question");
+    job.expect(&ambiguous, 1, &["is named like a secret"]);
+    job.write("login.py", &format!("TOKEN = 'hf_{}'", "qW".repeat(17)));
+    job.expect(run, 1, &["there is a secret in \"login.py\""]);
+    fs::remove_file(job.path("login.py")).unwrap();
+    job.expect(run, 0, &["has the final model"]);
+    let keys = bucket.keys();
+    let folder = keys.iter().find_map(|key| key.split_once("/record-"));
+    let address = format!("s3://b/{}", folder.unwrap().0);
+    let (id, _) = address.rsplit_once('/').unwrap().1.split_once('.').unwrap();
+    job.expect(&format!("fetch {id} --files --out local"), 0, &[]);
+
+    let other = TestBench::new();
+    let expect = |args: &str, phrase| expect_exit(&bucket, &other, args, 0, phrase);
+    expect(&format!("fetch {address} --files --out files"), "");
+    let fetched = fs::read(other.folder.path().join("files/step.txt")).unwrap();
+    assert_eq!(fetched, fs::read(job.path("local/step.txt")).unwrap());
+    assert!(keys.iter().any(|key| key.contains("/losses-")), "{keys:?}");
+    expect(&format!("rm {address} --models"), "--files` deletes them");
+    expect(&format!("rm {address} --unfinished --files"), "freed");
+    assert_eq!(bucket.keys(), [""; 0]);
+}
+
+#[test]
+fn stored_spec_gets_variables_of_the_shell_only_if_it_is_trusted() {
+    let (bucket, bench) = (MockBucket::start(), machine());
+    let pause = format!(
+        "{RUN} --set env.AWS_ACCESS_KEY_ID=mock --set training.epochs=10000 --pause-after-epoch 1"
+    );
+    expect_exit(&bucket, &bench, &pause, 0, "");
+    let resume = "run s3://b/runs/tiny-1 --workers 1 --resume";
+    expect_exit(&bucket, &bench, resume, 1, "its [env] would be used");
+}
+
+#[test]
 fn bucket_that_refuses_writes_is_named_before_the_job_starts() {
     let bucket = MockBucket::start();
     bucket.set_write_fault("", Some(WriteFault::FailsPrecondition));

@@ -154,6 +154,7 @@ impl CommandSubmission<'_> {
                     jobs,
                     view,
                     work_dir: None,
+                    bucket_address: None,
                 },
                 interrupts,
                 &local,

@@ -7,9 +7,9 @@ mod model;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use convoy_checkpoint::CheckpointError;
-use convoy_cli::failure::{UsageError, emit};
+use convoy_cli::failure::emit;
 use convoy_cli::formatting::count;
 use convoy_cli::result_file;
 use convoy_common::diagnostic::{Code, Diagnostic};
@@ -21,17 +21,10 @@ use convoy_status::JobViewKind;
 use super::block_on;
 use super::checkpoint::warn_about_extension;
 use crate::arguments::FetchArguments;
-use crate::job_locator::{JobSource, LocatedJob};
+use crate::job_locator::LocatedJob;
 use model::Selection;
 
 pub(crate) fn fetch(arguments: &FetchArguments) -> anyhow::Result<ExitCode> {
-    if arguments.files {
-        ensure!(
-            matches!(arguments.job, JobSource::Id(_)),
-            UsageError::new("a script's output files are not stored in the bucket")
-                .hint("specify the job by its id, or omit --files")
-        );
-    }
     let is_chosen = arguments.chooses_checkpoint();
     let fetch = async |job: &LocatedJob| {
         match job.view.kind() {

@@ -51,11 +51,6 @@ pub(crate) fn rm(arguments: &RmArguments) -> anyhow::Result<ExitCode> {
         ids.is_empty(),
         UsageError::new("specify either job ids or bucket addresses, not both".to_owned())
     );
-    ensure!(
-        !arguments.options.files,
-        UsageError::new("a script's output files are not stored in the bucket")
-            .hint("omit --files")
-    );
     bucket::remove(&addresses, arguments)?;
     Ok(ExitCode::SUCCESS)
 }

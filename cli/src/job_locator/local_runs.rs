@@ -116,6 +116,7 @@ async fn with_client<T>(
         jobs: jobs.clone(),
         view: jobs.describe(id).await?,
         work_dir,
+        bucket_address: None,
     })
     .await
 }

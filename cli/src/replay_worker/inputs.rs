@@ -356,6 +356,7 @@ impl Stager<'_> {
             id,
             jobs: self.job.jobs.clone(),
             work_dir: self.job.work_dir.clone(),
+            bucket_address: None,
         };
         let folder = self.staged.parent_state.insert(tempfile::tempdir()?);
         let file = folder.path().join("state.safetensors");

@@ -210,7 +210,8 @@ fn clean_bucket(
         return Ok(v1::JobFiles::default());
     }
     let folder = folder_name(&plan.job, OwnerToken(known.owner_token));
-    CheckpointBucket::for_spec(&spec)?.clean(&folder, &plan.keep, dry_run)
+    let bucket = CheckpointBucket::for_spec(&spec)?;
+    bucket.clean(&folder, &plan.keep, plan.deletes_outputs, dry_run)
 }
 
 fn clean_folders(plan: &CleanupPlan, dry_run: bool, files: &mut v1::JobFiles) {

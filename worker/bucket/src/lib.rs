@@ -12,14 +12,16 @@
 //! JOB.TOKEN/data-list                     names the objects that the data had at the start
 //! JOB.TOKEN/began-UNIX_MS                 the same for all jobs that continue one another
 //! JOB.TOKEN/continued-STEP                another job needs the checkpoints up to this step
+//! job-files/JOB.TOKEN/                    its loss files and output files
 //! ```
 //!
-//! **Invariant:** a job writes and deletes only in the folder with its owner token, and replaces no
-//! object. A manifest is written only after the bucket has listed each slice with its size. A
+//! **Invariant:** a job writes and deletes only in the folders with its owner token, and replaces
+//! no object. A manifest is written only after the bucket has listed each slice with its size. A
 //! checkpoint is deleted only after a later checkpoint, and a record that lists it, are complete.
 
 mod inputs;
 mod listing;
+mod node_files;
 #[cfg(test)]
 mod tests;
 mod transfers;
@@ -42,6 +44,11 @@ use convoy_stores::{
 pub use inputs::{keeps_data_list, keeps_input};
 use listing::{BEGAN_PREFIX, CONTINUED_PREFIX, CheckpointName, RECORD_PREFIX};
 pub use listing::{JobFolder, folder_name, slices_digest};
+use node_files::FilesRemoval;
+pub use node_files::{FilesUpload, NodeFiles, StoredFile, StoredFiles};
+
+/// All nodes see the same folders in a bucket, so they all report this id for them.
+const FOLDER_ID: u64 = 1;
 
 /// A set of checkpoints. Maps each one's step to the generation (the numbered set of workers) that
 /// wrote it.
@@ -261,6 +268,7 @@ impl CheckpointBucket {
         &self,
         folder: &str,
         keep: &KeepCheckpoints,
+        deletes_outputs: bool,
         dry_run: bool,
     ) -> anyhow::Result<JobFiles> {
         let mut files = JobFiles::default();
@@ -268,16 +276,18 @@ impl CheckpointBucket {
         let listed = self.folder(folder)?;
         match listed.continued {
             Some(_) => files.notes.push(format!("the job's files were kept in the bucket because another job resumed from them. Once that job has uploaded its own copies of the checkpoints, delete the files with `convoy rm {address} --unfinished`")),
-            None => files.groups = self.remove(&listed, keep, dry_run)?,
+            None => files.groups = self.remove(&listed, keep, deletes_outputs, dry_run)?,
         }
         Ok(files)
     }
 
-    /// Deletes a job's folder, except for the checkpoints to `keep` and their record.
+    /// Deletes a job's folder, except for the checkpoints to `keep` and their record. Loss files
+    /// are kept as long as any checkpoint is.
     pub fn remove(
         &self,
         listed: &JobFolder,
         keep: &KeepCheckpoints,
+        deletes_outputs: bool,
         dry_run: bool,
     ) -> anyhow::Result<Vec<FileGroup>> {
         let is_kept = |name: &CheckpointName| match keep {
@@ -298,24 +308,39 @@ impl CheckpointBucket {
         }
         deleted.extend(listed.inputs.iter().map(|input| input.file.clone()));
         deleted.extend(listed.data_list.clone());
+        let removal = FilesRemoval {
+            deletes_losses: kept.is_empty(),
+            deletes_outputs,
+            is_dry_run: dry_run,
+        };
+        let (freed_loss_bytes, outputs) = self.remove_files(&listed.name, removal)?;
         // Without checkpoints, the records and marks are useless. `deleted` is in the order of
         // deletion: records first, marks last.
         if kept.is_empty() {
-            deleted = [listed.all_records(), deleted, listed.marks.clone()].concat();
+            let mut marks = listed.marks.clone();
+            // One mark stays with the output files, so that a later removal finds the job.
+            if outputs.as_ref().is_some_and(|outputs| outputs.is_kept) {
+                marks.retain(|mark| !mark.name.contains(&format!("/{BEGAN_PREFIX}")));
+            }
+            deleted = [listed.all_records(), deleted, marks].concat();
         }
         if !dry_run {
             self.delete(&deleted)?;
         }
-        let groups = [(FileKind::Checkpoints, deleted), (FileKind::Model, kept)];
-        let groups = groups.into_iter().map(|(kind, files)| FileGroup {
+        let size = |files: &[RemoteFile]| files.iter().filter_map(|file| file.bytes).sum::<u64>();
+        let groups = [
+            (FileKind::Checkpoints, size(&deleted) + freed_loss_bytes),
+            (FileKind::Model, size(&kept)),
+        ];
+        let groups = groups.into_iter().map(|(kind, bytes)| FileGroup {
             kind: kind.into(),
             folder: self.address_of(&listed.name),
-            bytes: files.iter().filter_map(|file| file.bytes).sum(),
+            bytes,
             is_kept: kind == FileKind::Model,
-            // All nodes see the same bucket folder, so they all report the same id for it.
-            folder_id: 1,
+            folder_id: FOLDER_ID,
             ..FileGroup::default()
         });
-        Ok(groups.filter(|group| group.bytes > 0).collect())
+        let groups = groups.filter(|group| group.bytes > 0);
+        Ok(groups.chain(outputs).collect())
     }
 }

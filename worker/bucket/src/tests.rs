@@ -1,5 +1,7 @@
 //! Tests of uploads, retention and removal, on a mock bucket.
 
+mod node_files;
+
 use std::{fs, thread};
 
 use convoy_checkpoint::{
@@ -158,7 +160,7 @@ fn retention_spares_milestones_and_what_other_jobs_have_or_need() {
     assert_eq!(fixture.steps("toy-1.b"), [2]);
     fixture
         .bucket
-        .clean(OWN, &KeepCheckpoints::Nothing, false)
+        .clean(OWN, &KeepCheckpoints::Nothing, false, false)
         .unwrap();
     assert_eq!(fixture.steps(OWN), [1, 50, 60]);
 }
@@ -206,7 +208,10 @@ fn removal_keeps_models_on_request_and_unknown_objects_always() {
     fixture.mock.put("runs/toy-1.a/notes.txt", Vec::new());
     let remove = |keep, dry_run| {
         let listed = fixture.bucket.folder(OWN).unwrap();
-        fixture.bucket.remove(&listed, &keep, dry_run).unwrap()
+        fixture
+            .bucket
+            .remove(&listed, &keep, false, dry_run)
+            .unwrap()
     };
     remove(KeepCheckpoints::Nothing, true);
     remove(KeepCheckpoints::FinalAnd(vec![StepIndex(2)]), false);

@@ -15,15 +15,15 @@ use convoy_stores::{Cancellation, MAX_CONNECTIONS, RemoteFile, StoreError, Uploa
 use crate::CheckpointBucket;
 use crate::listing::{CheckpointName, PROVISIONAL_RECORD};
 
-/// Calls `transfer` for several slices at once, each with its share of the connections.
-fn for_each_slice<T: Sync>(
-    slices: &[T],
-    transfer: impl Fn(&T, usize) -> anyhow::Result<()> + Sync,
-) -> anyhow::Result<()> {
-    let at_once = slices.len().clamp(1, MAX_CONNECTIONS);
+/// Calls `transfer` for several files at once, each with its share of the connections.
+pub(crate) fn for_each_in_parallel<T: Sync, R: Send>(
+    files: &[T],
+    transfer: impl Fn(&T, usize) -> anyhow::Result<R> + Sync,
+) -> anyhow::Result<Vec<R>> {
+    let at_once = files.len().clamp(1, MAX_CONNECTIONS);
     let connections = MAX_CONNECTIONS.div_ceil(at_once);
-    let transfer_slice = |index: usize| transfer(&slices[index], connections);
-    parallel_map(at_once, slices.len(), transfer_slice).map(drop)
+    let transfer_file = |index: usize| transfer(&files[index], connections);
+    parallel_map(at_once, files.len(), transfer_file)
 }
 
 impl CheckpointBucket {
@@ -53,7 +53,7 @@ impl CheckpointBucket {
             }
             missing.push((name, slice));
         }
-        for_each_slice(&missing, |(name, slice), connections| {
+        for_each_in_parallel(&missing, |(name, slice), connections| {
             let options = UploadOptions {
                 connections,
                 cancellation: cancellation.clone(),
@@ -107,7 +107,7 @@ impl CheckpointBucket {
 
     fn download_from(&self, source: &str, manifest: &Manifest, local: &Path) -> anyhow::Result<()> {
         convoy_files::ensure_folder(local)?;
-        for_each_slice(&manifest.slices, |slice, connections| {
+        for_each_in_parallel(&manifest.slices, |slice, connections| {
             let file = RemoteFile {
                 name: format!("{source}/{}", slice.file),
                 bytes: Some(slice.bytes),
@@ -116,7 +116,8 @@ impl CheckpointBucket {
             self.download_file(&file, connections, &local.join(&slice.file))?;
             verify_slice(local, slice)
                 .with_context(|| format!("{} is damaged", self.address_of(source)))
-        })
+        })?;
+        Ok(())
     }
 
     /// Downloads `file` to `path`. The callback of `replace` can only return an I/O error, so a

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 pub use convoy_common::output_files::DRAINED_NODES_FOLDER;
-pub(crate) use convoy_replay::losses::is_file_name as is_loss_file;
+pub use convoy_replay::losses::is_file_name as is_loss_file;
 
 /// In the work folder: the spec that workers read.
 pub const SPEC_FILE: &str = "spec.json";

@@ -1,8 +1,8 @@
 //! Lists and reads the output files that a user's script wrote into the job's checkpoint folder, so
 //! that clients can download them. Used by agents, and by the CLI for a run that has ended.
 //!
-//! **Invariant:** only files for which [`is_output`] holds are listed or read. The same folder may
-//! hold the job's spec and the state of its coordinator, which have secrets.
+//! **Invariant:** only loss files and files for which [`is_output`] holds are listed or read. The
+//! same folder may hold the job's spec and the state of its coordinator, which have secrets.
 
 #[cfg(test)]
 mod tests;
@@ -24,7 +24,7 @@ use convoy_common::output_files::{
 use convoy_common::owner::{Adoption, OwnerToken};
 use convoy_proto::v1;
 
-use crate::names::{is_output, is_temporary, may_have_secrets};
+use crate::names::{is_loss_file, is_output, is_temporary, may_have_secrets};
 use crate::open_folder::{MAX_ENTRIES, OpenFolder, too_many_entries};
 
 /// An upper bound on the size of an encoded `OutputFile` without its path.
@@ -80,6 +80,23 @@ impl OutputFolder {
                 .read(path, part.offset)
                 .map_err(|error| io::Error::other(format!("cannot read {path:?}: {error}"))),
         }
+    }
+
+    /// Lists the output files and the loss files, and describes the first entry that was left out.
+    pub fn list_with_losses(&self) -> io::Result<(Vec<v1::OutputFile>, Option<String>)> {
+        let is_wanted =
+            |path: &Path| self.is_readable(path) || path.to_str().is_some_and(is_loss_file);
+        let mut walk = self.folder.walk(Path::new(""), is_wanted);
+        let mut files = Vec::new();
+        for _ in 0..MAX_ENTRIES {
+            let Some(entry) = walk.next_entry()? else {
+                return Ok((files, walk.omission().map(str::to_owned)));
+            };
+            if entry.metadata.is_file() {
+                files.push(describe(&entry.path, &entry.metadata));
+            }
+        }
+        Ok((files, Some(too_many_entries().to_string())))
     }
 
     /// Lists the files that sort after `part.list_after`, as many as fit into one reply. If

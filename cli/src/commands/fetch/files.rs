@@ -91,7 +91,7 @@ pub(super) async fn fetch(job: &LocatedJob, arguments: &FetchArguments) -> anyho
 }
 
 async fn list_files(job: &LocatedJob, selection: &Selection) -> anyhow::Result<Listing> {
-    let mut listing = Listing::read(job, None).await?;
+    let mut listing = Listing::read_with_bucket(job).await?;
     // For a local run, the listing already has the files of `convoy finish`.
     if let Some(kept) = &selection.kept {
         if job.work_dir.is_none() {

@@ -10,7 +10,8 @@ use convoy_coordinator::JobRecord;
 use convoy_launch::bucket::ListedJob;
 use convoy_proto::v1::JobFiles;
 
-use super::RemovalReport;
+use super::kept_outputs::KeptOutputs;
+use super::{RemovalReport, Selection};
 use crate::arguments::RmArguments;
 
 pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Result<()> {
@@ -56,10 +57,13 @@ pub(super) fn remove(addresses: &[&str], arguments: &RmArguments) -> anyhow::Res
         }
     }
     let mut report = RemovalReport::new(options.dry_run);
+    let is_local = false;
+    report.kept_outputs = KeptOutputs::new(Selection::Named(&[]), options, is_local);
     for (listed, keep) in plans {
-        let groups = listed
-            .bucket
-            .remove(listed.folder(), &keep, options.dry_run)?;
+        let groups =
+            listed
+                .bucket
+                .remove(listed.folder(), &keep, options.files, options.dry_run)?;
         report.add(
             None,
             &JobFiles {

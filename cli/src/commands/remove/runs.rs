@@ -173,7 +173,8 @@ fn remove_run(
         && spec.checkpoints.bucket.is_some()
     {
         let name = folder_name(&plan.job, token);
-        uploaded = CheckpointBucket::for_spec(&spec)?.clean(&name, &plan.keep, options.dry_run)?;
+        let bucket = CheckpointBucket::for_spec(&spec)?;
+        uploaded = bucket.clean(&name, &plan.keep, options.files, options.dry_run)?;
     }
     let mut files = convoy_cleanup::clean(&plan, options.dry_run);
     files.groups.extend(journal);

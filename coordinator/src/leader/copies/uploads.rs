@@ -6,6 +6,7 @@
 //! When a job stops, its machines may be about to shut down. So its *saved step*, the newest
 //! checkpoint, is uploaded before any other.
 
+mod node_files;
 mod orders;
 mod related_jobs;
 
@@ -21,6 +22,7 @@ use convoy_state_machine::records::Checkpoint;
 use convoy_state_machine::retention::{Retention, expired_checkpoints};
 use convoy_state_machine::time::MonotonicTime;
 
+use self::node_files::FilesVersion;
 use self::related_jobs::RelatedJobs;
 use crate::leader::planner::Planner;
 use crate::leader::sessions::{SessionId, Sessions};
@@ -76,6 +78,8 @@ struct BucketState {
     unreadable: BTreeMap<((Generation, StepIndex), NodeId), MonotonicTime>,
     /// The job's summary as of the last order that succeeded.
     synced: Option<Summary>,
+    /// The loss files and output files that each node has uploaded.
+    files: BTreeMap<NodeId, FilesVersion>,
     problem: Option<String>,
     /// When to warn that no node with a missing checkpoint is connected.
     reconnect_deadline: Option<MonotonicTime>,
@@ -88,6 +92,7 @@ struct Order {
     job: u64,
     checkpoint: Option<(Generation, StepIndex)>,
     summary: Summary,
+    files: FilesVersion,
     /// Whether the agent was told to stop. If so, a checkpoint that wasn't uploaded does not mean
     /// that the node's copy is unreadable.
     is_cancelled: bool,
@@ -147,8 +152,8 @@ fn saved_step(job: &Job) -> Option<&Checkpoint> {
 }
 
 impl BucketState {
-    /// Returns the checkpoint to upload next (or `None` to upload only the record), and the nodes
-    /// that can do the upload.
+    /// Returns the checkpoint to upload next (or `None` to upload only the record and the node's
+    /// files), and the nodes that can do the upload.
     fn next_task<'a>(
         &self,
         job: &'a Job,
@@ -161,8 +166,8 @@ impl BucketState {
             .iter()
             .filter(|entry| job.checkpoints.contains(entry));
         // A task is `Some(checkpoint)`, or `None` for the record alone. The missing checkpoints
-        // come first, then the record if it has changed. The first task that some node can do is
-        // chosen.
+        // come first, then the record if it has changed, then the files of the remaining nodes.
+        // The first task that some node can do is chosen.
         let record = (self.synced.as_ref() != Some(summary)).then_some(None);
         let tasks = on_nodes.copied().map(Some).chain(record);
         let mut tasks = tasks.map(|task| {
@@ -175,7 +180,10 @@ impl BucketState {
             }
             (task, nodes)
         });
-        tasks.find(|(_, nodes)| !nodes.is_empty())
+        tasks.find(|(_, nodes)| !nodes.is_empty()).or_else(|| {
+            let nodes = node_files::due_nodes(job, summary, &self.files, sessions);
+            (!nodes.is_empty()).then_some((None, nodes))
+        })
     }
 
     /// Records why a checkpoint is still not uploaded. Call when no node can be given a task.

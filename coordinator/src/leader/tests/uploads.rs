@@ -15,7 +15,14 @@ fn finished() -> Fixture<InMemoryLog> {
     let mut fixture = Fixture::training_with_bucket(2, Some("s3://b"));
     fixture.report_completion(Generation(1));
     assert!(fixture.phase().is_over());
+    report_exits(&mut fixture);
     fixture
+}
+
+fn report_exits(fixture: &mut Fixture<InMemoryLog>) {
+    for worker in [0, 1] {
+        fixture.report_exit(worker, "exit code 0");
+    }
 }
 
 fn is_order(directive: &AgentDirective) -> bool {
@@ -54,6 +61,20 @@ fn failed_upload_is_a_warning_and_is_repeated_after_the_job_has_finished() {
     let uploaded = Ok(synced(&[2]));
     let note = "s3://b/a has the final model, of step 2".to_owned();
     assert_eq!(answer(&mut fixture, uploaded), [None, Some(note)]);
+}
+
+#[test]
+fn files_are_uploaded_again_after_the_workers_have_exited_and_before_the_job_is_noted() {
+    let mut fixture = Fixture::training_with_bucket(2, Some("s3://b"));
+    fixture.report_completion(Generation(1));
+    assert_eq!(take_uploads(&mut fixture), [Some(2)]);
+    report_uploaded(&mut fixture, &[2]);
+    fixture.advance_ms(500, &[0, 1]);
+    let job = fixture.leader.cluster.job(&job_id("talk-1")).unwrap();
+    assert_eq!(job.upload_note, None);
+    report_exits(&mut fixture);
+    let [_, note] = answer(&mut fixture, Ok(synced(&[2])));
+    assert!(note.is_some());
 }
 
 #[test]

@@ -30,8 +30,9 @@ impl Agent {
             Directive::SyncBucket(order) => {
                 let context = std::sync::Arc::clone(&self.context);
                 let cancellation = self.upload_cancellation.clone();
+                let node = self.hello.borrow().node_id.clone();
                 self.respond_in_session(move || {
-                    crate::copies::bucket::sync(&context, order, &cancellation)
+                    crate::copies::bucket::sync(&context, &node, order, &cancellation)
                 })
             }
             // Cancel the running uploads. `take` leaves a fresh `Cancellation` for later ones.

@@ -1,12 +1,16 @@
-//! Uploads checkpoints and inputs to a job's bucket, and downloads the checkpoints that no node can
-//! provide.
+//! Uploads checkpoints, inputs and this node's files to a job's bucket, and downloads the
+//! checkpoints that no node can provide.
 
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use convoy_bucket::{CheckpointBucket, JobFolder, folder_name, keeps_data_list, keeps_input};
+use convoy_bucket::{
+    CheckpointBucket, FilesUpload, JobFolder, folder_name, keeps_data_list, keeps_input,
+};
 use convoy_checkpoint::{CheckpointError, Manifest, checkpoint_folder, write_manifest};
+use convoy_common::ids::NodeId;
 use convoy_common::inputs::{InputKind, Pins};
+use convoy_common::owner::OwnerToken;
 use convoy_common::spec::JobSpec;
 use convoy_inputs::Store;
 use convoy_proto::v1;
@@ -25,11 +29,12 @@ use crate::worker_process::WorkerContext;
 /// the coordinator. Blocks.
 pub(crate) fn sync(
     context: &WorkerContext,
+    node: &str,
     order: v1::SyncBucket,
     cancellation: &Cancellation,
 ) -> Report {
     let job_id = order.job_id.clone();
-    let synced = try_sync(context, order, cancellation);
+    let synced = try_sync(context, node, order, cancellation);
     Report::BucketSynced(synced.unwrap_or_else(|error| {
         tracing::warn!(job_id, "cannot upload checkpoints: {}", error_text(&error));
         v1::BucketSynced {
@@ -41,7 +46,8 @@ pub(crate) fn sync(
 
 fn try_sync(
     context: &WorkerContext,
-    order: v1::SyncBucket,
+    node: &str,
+    mut order: v1::SyncBucket,
     cancellation: &Cancellation,
 ) -> anyhow::Result<v1::BucketSynced> {
     let (spec, job) = (
@@ -54,39 +60,26 @@ fn try_sync(
     }
     let bucket = CheckpointBucket::for_spec(&spec)?;
     let _watch = bucket.watch(cancellation)?;
-    let (folder, kept) = (folder_name(&job, owner.token), order.kept);
+    let (folder, kept) = (folder_name(&job, owner.token), &order.kept);
     // An order that keeps no checkpoint asks for a check that the bucket can be used.
     if kept.is_empty() {
         bucket.probe()?;
     }
     let pins = parse_pins(&order.inputs)?;
-    if let Some(manifest) = order.checkpoint {
+    if let Some(manifest) = order.checkpoint.take() {
         let began = order.began_unix_ms;
         prepare_for_successor(&bucket, &folder, &spec, &pins, began, &context.store)?;
         let manifest = parse_manifest(*manifest)?;
         let root = checkpoints_claim(&spec.checkpoints.folder, &job, owner).find()?;
         let local = root.map(|root| checkpoint_folder(&root, &job, manifest.step));
         let upload = |local| bucket.upload(&folder, &manifest, local, &order.record, cancellation);
-        match local.as_deref().map(upload) {
-            Some(Err(_)) if cancellation.is_cancelled() => {
-                tracing::info!(%job, step = manifest.step.0, "cancelled a checkpoint upload to make way for a more urgent one");
-            }
-            // This is only logged. The leader sees that the step is still missing from the bucket,
-            // and tries other copies.
-            Some(Err(error)) if error.is::<CheckpointError>() => {
-                tracing::warn!("{}", error_text(&error))
-            }
-            Some(result) => result?,
-            None => {
-                tracing::warn!(%job, "cannot upload a checkpoint: the job has no checkpoint folder on this node")
-            }
-        }
+        check_upload(local.as_deref().map(upload), &manifest, cancellation)?;
     }
     let (revision, keep_every) = (
         parse_attempt(order.revision.as_ref())?,
         spec.checkpoints.keep_every,
     );
-    let uploaded = bucket.commit(&folder, revision, &order.record, &kept, keep_every)?;
+    let uploaded = bucket.commit(&folder, revision, &order.record, kept, keep_every)?;
     let folders = bucket.list_same_name(&job)?;
     // Without a checkpoint there is nothing to continue, and the job should leave nothing behind.
     let has_own_checkpoint = |own: &&JobFolder| own.name == folder && own.last_step().is_some();
@@ -94,12 +87,38 @@ fn try_sync(
     if let Some(own) = own.filter(|own| !own.has_final_model()) {
         upload_inputs(&bucket, own, &spec, pins, &context.store, cancellation)?;
     }
+    if own.is_some() {
+        upload_files(context, node, &bucket, &order, owner.token, cancellation)?;
+    }
     Ok(v1::BucketSynced {
         failure: None,
         address: bucket.address_of(&folder),
         uploaded,
         related_jobs: related_jobs(&bucket, &folders, &folder, order.began_unix_ms),
     })
+}
+
+/// Passes on only the errors of the bucket. After the others, the leader sees that the step is
+/// still missing, and tries other copies. `result` is `None` if this node has no folder of the job.
+fn check_upload(
+    result: Option<anyhow::Result<()>>,
+    manifest: &Manifest,
+    cancellation: &Cancellation,
+) -> anyhow::Result<()> {
+    let job = &manifest.job;
+    match result {
+        Some(Err(_)) if cancellation.is_cancelled() => {
+            tracing::info!(%job, step = manifest.step.0, "cancelled a checkpoint upload to make way for a more urgent one");
+        }
+        Some(Err(error)) if error.is::<CheckpointError>() => {
+            tracing::warn!("{}", error_text(&error))
+        }
+        Some(result) => result?,
+        None => {
+            tracing::warn!(%job, "cannot upload a checkpoint: the job has no checkpoint folder on this node")
+        }
+    }
+    Ok(())
 }
 
 /// Writes what a later job needs to continue this one on the same data. This must precede the first
@@ -138,6 +157,43 @@ fn upload_inputs(
         if !cancellation.is_cancelled() {
             uploaded.with_context(|| format!("cannot upload the {}", kind.noun(spec)))?;
         }
+    }
+    Ok(())
+}
+
+/// Uploads the job's loss files and output files, if this node has a folder of the job.
+fn upload_files(
+    context: &WorkerContext,
+    node: &str,
+    bucket: &CheckpointBucket,
+    order: &v1::SyncBucket,
+    token: OwnerToken,
+    cancellation: &Cancellation,
+) -> anyhow::Result<()> {
+    let wanted = v1::JobFolder {
+        job_id: order.job_id.clone(),
+        spec_json: order.spec_json.clone(),
+        owner_token: token.0,
+        lists_links: false,
+    };
+    let local = super::find_job_folder(context, &wanted)?;
+    let Some((local, step)) = local.as_ref().zip(order.kept.keys().max()) else {
+        return Ok(());
+    };
+    let folder = folder_name(&parse_job_id(&order.job_id)?, token);
+    let uploaded = bucket.upload_files(&FilesUpload {
+        folder: &folder,
+        node: &NodeId::try_from(node.to_owned())?,
+        step: *step,
+        local,
+        cancellation,
+    });
+    // A cancelled upload is not an error: the leader's next order repeats it.
+    if cancellation.is_cancelled() {
+        return Ok(());
+    }
+    if let Some(omission) = uploaded.context("cannot upload the job's files")? {
+        tracing::warn!(folder, omission, "could not upload all of a job's files");
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use convoy_state_machine::codec::encode_record;
 use convoy_state_machine::node::Node;
 use convoy_state_machine::records::Checkpoint;
 
+use super::node_files::{self, FilesVersion};
 use super::{Order, Summary, SyncBucket, SyncResult, Uploads, contains, is_settled, saved_step};
 use crate::command_log::Log;
 use crate::leader::copies::SWEEP_JOBS;
@@ -110,9 +111,12 @@ impl<L: Log> Leader<L> {
             .filter(|_| !planner.is_running(&number))?;
         let summary = Summary::new(job);
         let task = state.next_task(job, &summary, &self.sessions, self.clock.now());
-        // A job that still has workers publishes its note at once. One without workers waits until
-        // there is nothing more to upload, because the note ends the CLI's wait.
-        let is_due = task.is_none() || !job.busy_nodes().is_empty();
+        // A job that trains publishes its note at once. One that has stopped waits until there is
+        // nothing more to upload, because the note ends the CLI's wait.
+        let is_due = match job.phase.is_over() || job.paused.is_some() {
+            true => task.is_none() && !node_files::may_change(job, &self.sessions),
+            false => task.is_none() || !job.busy_nodes().is_empty(),
+        };
         if let Some(note) = state.note.take_if(|_| is_due) {
             let job = job.id.clone();
             let command = Command::RecordUpload { job, note };
@@ -169,6 +173,7 @@ impl<L: Log> Leader<L> {
             session: agent.id,
             job: number,
             checkpoint: id,
+            files: FilesVersion::new(job, &summary, node),
             summary,
             is_cancelled: false,
             retried_since: None,
@@ -244,6 +249,9 @@ impl<L: Log> Leader<L> {
             state.related_jobs.update(synced.related_jobs, *own_step);
         }
         state.synced = Some(order.summary);
+        if !order.is_cancelled {
+            state.files.insert(node.clone(), order.files);
+        }
         // Move the cursor past this job, so that other jobs get their turn first.
         self.copies.uploads.cursor = order.job + 1;
     }
