@@ -52,7 +52,7 @@ impl SpecSource {
         if let Some(spec) = self.spec.get() {
             return Ok(spec.clone());
         }
-        let bytes = convoy_documents::read_bytes::<JobSpec>(&self.path)
+        let bytes = convoy_toml_files::read_bytes::<JobSpec>(&self.path)
             .map_err(|error| self.explain_if_no_file(error))?;
         let settings = self.spares.added_to(&self.settings);
         let mut spec = parse_spec(&bytes, &self.path.display().to_string(), &settings)
@@ -137,6 +137,6 @@ impl SpecSource {
 
     /// The absolute folder of the spec file.
     pub(crate) fn folder(&self) -> anyhow::Result<PathBuf> {
-        Ok(convoy_documents::base_folder(&self.path)?)
+        Ok(convoy_toml_files::base_folder(&self.path)?)
     }
 }

@@ -59,7 +59,7 @@ fn main() -> ExitCode {
                 Some(errors) => errors.render(),
                 None => Diagnostic::from_error(error.as_ref()).render(),
             });
-            convoy_documents::exit_code(&error)
+            convoy_toml_files::exit_code(&error)
         }
     }
 }
@@ -71,7 +71,7 @@ fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if let Err(error) = convoy_process::raise_open_files() {
         tracing::warn!(%error, "failed to raise the limit of open files");
     }
-    let mut config: CoordinatorConfig = convoy_documents::read(&arguments.config)?;
+    let mut config: CoordinatorConfig = convoy_toml_files::read(&arguments.config)?;
     config.allow_chaos |= arguments.allow_chaos;
     // Recover before reading the cluster key: the packaged systemd unit provides the key only while
     // it runs.

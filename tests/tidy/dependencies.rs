@@ -34,13 +34,13 @@ const TEST_SUPPORT: [&str; 2] = ["convoy-gpu-stand-in", "convoy-skip"];
 const WITH_LIBTORCH: [&str; 4] = [
     "convoy-graph",
     "convoy-torch",
-    "convoy-training",
+    "convoy-graph-training",
     "convoy-worker",
 ];
 
 /// Pairs of crates that must not depend on each other, even transitively.
 const INDEPENDENT_PAIRS: [(&str, &str); 5] = [
-    ("convoy-training", "convoy-collective"),
+    ("convoy-graph-training", "convoy-collective"),
     ("convoy-coordinator", "convoy-client"),
     ("convoy-coordinator", "convoy-worker"),
     ("convoy-coordinator", "convoy-membership"),

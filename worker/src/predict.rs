@@ -21,8 +21,8 @@ use convoy_data::{Drawing, ImageReader, ImageShape};
 use convoy_metrics::MetricAccumulator;
 use convoy_runtime::json_lines;
 use convoy_torch::DeviceType;
-use convoy_training::MetricSums;
-use convoy_training::model::{self, Inference, Model};
+use convoy_graph_training::MetricSums;
+use convoy_graph_training::model::{self, Inference, Model};
 use tch::Tensor;
 
 use exchange::Exchange;

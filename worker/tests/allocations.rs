@@ -24,7 +24,7 @@ use convoy_engine::GroupReducer;
 use convoy_graph::shared_reductions;
 use convoy_step::reduce::ReduceTag;
 use convoy_torch::DeviceType;
-use convoy_training::{LossFunction, Trainer, TrainerSpec, layout};
+use convoy_graph_training::{LossFunction, Trainer, TrainerSpec, layout};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, Stats, StatsAlloc};
 
 #[global_allocator]
@@ -161,7 +161,7 @@ fn trainer_spec(
         },
         class_names: Vec::new(),
         class_weights: Vec::new(),
-        memory: convoy_training::MemorySpec::default(),
+        memory: convoy_graph_training::MemorySpec::default(),
         schedule: Schedule {
             peak: optimizer.learning_rate,
             warmup_steps: 2,

@@ -24,7 +24,7 @@ use convoy_step::reduce::ReduceTag;
 use convoy_step::report::StepReport;
 use convoy_step::state::Accounting;
 use convoy_torch::DeviceType;
-use convoy_training::{BatchSource, LossFunction, Trainer, TrainerSpec, TrainingError, layout};
+use convoy_graph_training::{BatchSource, LossFunction, Trainer, TrainerSpec, TrainingError, layout};
 
 const SEED: u64 = 23;
 const CLASSES: u32 = 4;
@@ -97,7 +97,7 @@ fn trainer_spec(job: &Job, splits: &Splits) -> TrainerSpec {
         },
         class_names: Vec::new(),
         class_weights: vec![0.5, 1.0, 1.0, 1.5],
-        memory: convoy_training::MemorySpec::default(),
+        memory: convoy_graph_training::MemorySpec::default(),
         schedule: Schedule {
             peak: job.optimizer.learning_rate,
             warmup_steps: 2,

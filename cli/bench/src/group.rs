@@ -51,7 +51,7 @@ pub(crate) struct TurnResult {
     pub(crate) repeated: u64,
 }
 
-/// Mean seconds per phase of a step; see `convoy_training::StepTimes`.
+/// Mean seconds per phase of a step; see `convoy_graph_training::StepTimes`.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct StepBreakdown {
     /// Waiting for batches.

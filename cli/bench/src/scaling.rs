@@ -111,7 +111,7 @@ async fn prepare(
     counts: &[u32],
     runner: &JobRunner,
 ) -> anyhow::Result<JobSpec> {
-    let mut spec: JobSpec = convoy_documents::read_unresolved(&arguments.spec)?;
+    let mut spec: JobSpec = convoy_toml_files::read_unresolved(&arguments.spec)?;
     for workers in counts {
         spec.check_workers(*workers)?;
     }
@@ -130,7 +130,7 @@ async fn prepare(
     if spec.training.epochs < MIN_EPOCHS {
         spec.training.set_epochs(MIN_EPOCHS);
     }
-    let folder = convoy_documents::base_folder(&arguments.spec)?;
+    let folder = convoy_toml_files::base_folder(&arguments.spec)?;
     runner
         .upload_inputs(&mut spec, &folder, &|line| eprint_line(line))
         .await?;

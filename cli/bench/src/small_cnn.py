@@ -6,7 +6,7 @@ from torch import nn
 
 
 class SmallCnn(nn.Module):
-    """As worker/training/src/model/small_cnn.rs."""
+    """As worker/graph-training/src/model/small_cnn.rs."""
 
     def __init__(self, shape, classes):
         super().__init__()

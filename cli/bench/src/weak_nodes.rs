@@ -21,7 +21,7 @@ use convoy_common::ids::NodeId;
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::scheduling::{CPU_LABEL, GPU_LABEL};
 use convoy_common::spec::AllreduceBenchmark;
-use convoy_documents::baseline::Baseline;
+use convoy_toml_files::baseline::Baseline;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
 use serde_json::json;
@@ -122,7 +122,7 @@ fn common_hardware(nodes: &[v1::NodeView]) -> anyhow::Result<String> {
 }
 
 fn read_baseline(file: &Path, hardware: &str) -> anyhow::Result<Baseline> {
-    let baseline: Baseline = convoy_documents::read(file)?;
+    let baseline: Baseline = convoy_toml_files::read(file)?;
     if baseline.hardware != hardware {
         let error = UsageError::new(format!(
             "the baseline {} is for {:?}, but the nodes have {hardware:?}",

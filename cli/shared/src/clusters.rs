@@ -254,7 +254,7 @@ fn default_config_file(config_home: Option<OsString>, home: Option<OsString>) ->
 fn read(path: &Path, must_exist: bool) -> anyhow::Result<ClientConfig> {
     match path.try_exists() {
         Ok(false) if !must_exist => Ok(ClientConfig::default()),
-        Ok(_) | Err(_) => convoy_documents::read(path),
+        Ok(_) | Err(_) => convoy_toml_files::read(path),
     }
 }
 

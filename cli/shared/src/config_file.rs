@@ -137,7 +137,7 @@ impl ConfigFile {
     pub fn validate<D: Document>(&self) -> anyhow::Result<D> {
         let name = self.file.display().to_string();
         let mut config: D = document::parse(&self.document.to_string(), &name)?;
-        convoy_documents::expand_home(&mut config, &name)?;
+        convoy_toml_files::expand_home(&mut config, &name)?;
         document::resolve_paths(&mut config, self.file.parent().unwrap_or(Path::new(".")));
         Ok(config)
     }

@@ -173,11 +173,11 @@ pub fn parse_spec(bytes: &[u8], file_name: &str, settings: &[Setting]) -> anyhow
         .flatten();
     // If the text is not valid TOML, let the normal parser report it.
     let Some(mut document) = text.and_then(|text| text.parse::<DocumentMut>().ok()) else {
-        return Ok(convoy_documents::parse(bytes, file_name)?);
+        return Ok(convoy_toml_files::parse(bytes, file_name)?);
     };
     apply_all(settings, &mut document)?;
     let name = format!("{file_name} with --set");
-    convoy_documents::parse(document.to_string().as_bytes(), &name).map_err(|mut errors| {
+    convoy_toml_files::parse(document.to_string().as_bytes(), &name).map_err(|mut errors| {
         let unedited = JobSpec::parse(bytes, file_name).err();
         let in_file = unedited
             .as_ref()

@@ -64,7 +64,7 @@ async fn run_in_allocation(
     let spec_folder = WorkerProgram::find_with_libtorch().and_then(|_| {
         Ok(command
             .spec()
-            .map(convoy_documents::base_folder)
+            .map(convoy_toml_files::base_folder)
             .transpose()?)
     });
     let (specs_from, mut proposal) = match spec_folder {

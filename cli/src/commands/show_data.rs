@@ -27,7 +27,7 @@ use crate::arguments::{ShowDataArguments, SplitName};
 use tiles::TilePainter;
 
 pub(crate) fn show_data(arguments: &ShowDataArguments) -> anyhow::Result<ExitCode> {
-    let mut spec: JobSpec = convoy_documents::read(&arguments.spec)?;
+    let mut spec: JobSpec = convoy_toml_files::read(&arguments.spec)?;
     spec.training.seed = arguments.seed.unwrap_or(spec.training.seed);
     let data = spec_file::data_table(&spec)?;
     let task = convoy_network::model_task(&spec.model).context("model.file can't be used")?;

@@ -80,7 +80,7 @@ fn select_split(
         .extension()
         .is_some_and(|extension| extension == "toml")
     {
-        let spec: JobSpec = convoy_documents::read(path)?;
+        let spec: JobSpec = convoy_toml_files::read(path)?;
         let Some(DataFiles::Images(images)) = spec.data_files().cloned() else {
             let headline = format!("{display_path} does not set data.format = \"images\"");
             let error = Diagnostic::error(Code::INVALID_DATA, headline);

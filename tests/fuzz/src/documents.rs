@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use convoy_common::config::{AgentConfig, ClientConfig, CoordinatorConfig};
 use convoy_common::document::{self, Document};
 use convoy_common::spec::{JobSpec, SpecErrors};
-use convoy_documents::baseline::Baseline;
-use convoy_documents::scenario::Scenario;
+use convoy_toml_files::baseline::Baseline;
+use convoy_toml_files::scenario::Scenario;
 use convoy_wire::parse_fault_time;
 use serde::Serialize;
 

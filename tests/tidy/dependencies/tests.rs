@@ -66,16 +66,16 @@ fn new_crate_must_be_put_on_the_list() {
 #[test]
 fn transitive_dependency_between_independent_crates_is_found() {
     let coupled = graph(&[
-        "convoy-training: convoy-data",
+        "convoy-graph-training: convoy-data",
         "convoy-data: convoy-collective",
     ]);
     check(
         &check_independence(&coupled),
-        &["convoy-training: reaches convoy-collective"],
+        &["convoy-graph-training: reaches convoy-collective"],
     );
     check(
         &check_independence(&graph(&[
-            "convoy-worker: convoy-training convoy-collective",
+            "convoy-worker: convoy-graph-training convoy-collective",
         ])),
         &[],
     );

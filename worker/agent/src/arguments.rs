@@ -232,11 +232,11 @@ impl Arguments {
 
 /// Reads the file. A bare name of a Python that is not beside it is left to be looked up on `PATH`.
 fn read_config(path: &Path) -> anyhow::Result<AgentConfig> {
-    let mut config: AgentConfig = convoy_documents::read(path)?;
+    let mut config: AgentConfig = convoy_toml_files::read(path)?;
     if config.python.as_deref().is_none_or(Path::exists) {
         return Ok(config);
     }
-    let written: AgentConfig = convoy_documents::read_unresolved(path)?;
+    let written: AgentConfig = convoy_toml_files::read_unresolved(path)?;
     let is_bare = |python: &PathBuf| python.components().count() == 1;
     config.python = written.python.filter(is_bare).or(config.python);
     Ok(config)

@@ -103,7 +103,7 @@ fn run_role() -> ExitCode {
                 Some(errors) => errors.render(),
                 None => format!("convoy-agent: {}", errors::error_text(&error)),
             });
-            convoy_documents::exit_code(&error)
+            convoy_toml_files::exit_code(&error)
         }
     }
 }

@@ -106,7 +106,7 @@ impl WorkerContext {
     /// Parses a job spec, leaving relative paths unresolved.
     pub(crate) fn unresolved_spec(&self, json: &str) -> Result<JobSpec, SpecErrors> {
         let mut spec = JobSpec::from_json(json)?;
-        convoy_documents::expand_home(&mut spec, "job spec")?;
+        convoy_toml_files::expand_home(&mut spec, "job spec")?;
         Ok(spec)
     }
 }

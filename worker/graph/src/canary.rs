@@ -10,7 +10,7 @@ use convoy_common::digest::{NUMERICS_VERSION, StateDigest};
 use convoy_common::order::mix;
 use convoy_common::spec::{DataFiles, Reproducibility};
 use convoy_engine::numerics::{NumericsClass, cpu_model};
-use convoy_training::TrainingError;
+use convoy_graph_training::TrainingError;
 
 use crate::GraphEngine;
 

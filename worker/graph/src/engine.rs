@@ -25,7 +25,7 @@ use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
 use convoy_step::slice_copy::SliceCopy;
 use convoy_step::state::{Accounting, StateCounts};
 use convoy_step::times::StepTimes;
-use convoy_training::{BatchSource, StateBackup, Trainer, TrainingError};
+use convoy_graph_training::{BatchSource, StateBackup, Trainer, TrainingError};
 
 use crate::regions::{copy_state, shared_reductions};
 

@@ -1,5 +1,5 @@
 //! The training engine for built-in and exported networks, which are graphs of ATen calls. It
-//! connects a [`Trainer`](convoy_training::Trainer), which runs on libtorch, to Convoy's data
+//! connects a [`Trainer`](convoy_graph_training::Trainer), which runs on libtorch, to Convoy's data
 //! readers and to the worker's `Engine` interface.
 
 mod canary;

@@ -14,7 +14,7 @@ use convoy_data::{BalancedEpochs, Files, balanced_weights, image_input};
 use convoy_engine::{Engine, EngineError, EngineLoader, JobDescription, JobPlan, Readers};
 use convoy_metrics::MetricAccumulator;
 use convoy_torch::DeviceType;
-use convoy_training::Trainer;
+use convoy_graph_training::Trainer;
 
 use crate::AllreduceBench;
 use crate::engine::{GraphEngine, engine_error};
@@ -147,9 +147,9 @@ fn open_readers(
             .check_samples(readers.splits.largest_evaluation())
             .map_err(EngineError::fatal)?;
     }
-    readers.layout = convoy_training::layout(spec.training.memory_format);
+    readers.layout = convoy_graph_training::layout(spec.training.memory_format);
     if device_type.is_gpu() {
-        readers.pin = Some(convoy_training::pin_batch);
+        readers.pin = Some(convoy_graph_training::pin_batch);
     }
     if spec.training.balance_classes == Balance::Sampling {
         let epochs = BalancedEpochs::new(&*readers.splits.train, spec.training.seed);

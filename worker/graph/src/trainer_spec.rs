@@ -7,7 +7,7 @@ use convoy_common::spec::{JobSpec, ModelSpec};
 use convoy_data::ImageShape;
 use convoy_engine::EngineError;
 use convoy_torch::DeviceType;
-use convoy_training::{LossFunction, MemorySpec, TrainerSpec, estimate_memory};
+use convoy_graph_training::{LossFunction, MemorySpec, TrainerSpec, estimate_memory};
 
 use crate::engine::engine_error;
 

@@ -22,7 +22,7 @@ use convoy_runtime::json_lines;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::times::StepTimes;
 use convoy_torch::DeviceType;
-use convoy_training::{LossFunction, Trainer, TrainerSpec};
+use convoy_graph_training::{LossFunction, Trainer, TrainerSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -158,7 +158,7 @@ impl Config {
             },
             class_names: Vec::new(),
             class_weights: Vec::new(),
-            memory: convoy_training::MemorySpec::default(),
+            memory: convoy_graph_training::MemorySpec::default(),
             optimizer: self.optimizer.clone(),
             schedule: Schedule {
                 peak: self.optimizer.learning_rate,

@@ -7,7 +7,7 @@ use convoy_common::order::SplitMix64;
 use convoy_common::trained::PredictReply;
 use convoy_output::eprint_line;
 use convoy_runtime::json_lines;
-use convoy_training::model::{ModelError, StartingWeightsError};
+use convoy_graph_training::model::{ModelError, StartingWeightsError};
 
 use super::{PredictArguments, Predictor};
 

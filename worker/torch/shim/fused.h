@@ -1,4 +1,4 @@
-// The fused calls that worker/training/src/model/fuse.rs substitutes into a network's list of ATen
+// The fused calls that worker/graph-training/src/model/fuse.rs substitutes into a network's list of ATen
 // calls. Each uses Convoy's CPU kernels if they support the tensors, and otherwise makes the
 // libtorch calls that it replaced. `taken` holds the arguments.
 #pragma once

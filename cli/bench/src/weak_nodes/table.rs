@@ -1,7 +1,7 @@
 //! Formats the verdicts of `convoy bench nodes`.
 
 use convoy_cli::formatting::one_line;
-use convoy_documents::baseline::Baseline;
+use convoy_toml_files::baseline::Baseline;
 
 use super::verdict::{MIN_PEERS, Measure, Verdict};
 use crate::report::table_with_headers;

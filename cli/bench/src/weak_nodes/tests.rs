@@ -147,7 +147,7 @@ fn nodes_of_different_hardware_are_not_compared() {
 fn saved_baseline_is_rejected_wherever_it_is_truncated() {
     let saved = median_node(&speeds(&[1234.5]), "CPU").unwrap();
     let text = toml::to_string(&saved).unwrap();
-    let read = |text: &str| convoy_documents::parse::<Baseline>(text.as_bytes(), "base.toml").ok();
+    let read = |text: &str| convoy_toml_files::parse::<Baseline>(text.as_bytes(), "base.toml").ok();
     assert_eq!(read(&text), Some(saved));
     for length in 0..text.trim_end().len() {
         assert_eq!(read(&text[..length]), None, "{length} bytes");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_documents::baseline::Baseline;
+use convoy_toml_files::baseline::Baseline;
 use convoy_testbed::statistics::median;
 use serde::Serialize;
 

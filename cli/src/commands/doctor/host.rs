@@ -74,7 +74,7 @@ fn check_config<D: Document>(report: &mut DoctorReport, file: &Path) -> Option<D
     if !file.exists() {
         return None;
     }
-    let result = convoy_documents::read(file);
+    let result = convoy_toml_files::read(file);
     match &result {
         Ok(_) => report.ok("config", &file.display().to_string()),
         Err(error) => report.problem(

@@ -223,7 +223,7 @@ fn store_credentials(
 /// Stores the authority of the coordinator in `folder` in the Secret, with a new token for nodes.
 pub(super) async fn update_secret(folder: &Path, name: &str) -> anyhow::Result<()> {
     let (secret, credentials) = (Secret::read(name)?, folder.join(CREDENTIALS_DIR));
-    let config: CoordinatorConfig = convoy_documents::read(&folder.join(CONFIG_FILE))?;
+    let config: CoordinatorConfig = convoy_toml_files::read(&folder.join(CONFIG_FILE))?;
     let address = config
         .advertised_address
         .context("the coordinator's configuration has no advertised_address")?;

@@ -1,7 +1,7 @@
 //! The pass/fail checks at the end of a chaos scenario. Does no I/O.
 
 use convoy_cli::formatting::{count, percent_roughly};
-use convoy_documents::scenario::ScenarioChecks;
+use convoy_toml_files::scenario::ScenarioChecks;
 use convoy_proto::v1;
 use convoy_status::JobState;
 use serde::Serialize;
@@ -224,7 +224,7 @@ fn check_recovery(recoveries: &[Recovery], longest_s: Option<f64>) -> Check {
 
 #[cfg(test)]
 mod tests {
-    use convoy_documents::scenario::Action;
+    use convoy_toml_files::scenario::Action;
 
     use super::super::record::MissedFault;
     use super::*;

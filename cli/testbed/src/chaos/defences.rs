@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use convoy_documents::scenario::Action;
+use convoy_toml_files::scenario::Action;
 use convoy_proto::v1;
 
 use super::checks::Check;

@@ -12,7 +12,7 @@ use convoy_cli::failure;
 use convoy_cli::summary::completed_epochs;
 use convoy_client::{Caller, ChaosClient, CoordinatorsClient, JobsClient};
 use convoy_common::ids::{JobId, NodeId};
-use convoy_documents::scenario::{Action, Scenario};
+use convoy_toml_files::scenario::{Action, Scenario};
 use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;

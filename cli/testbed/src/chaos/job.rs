@@ -14,7 +14,7 @@ use convoy_common::bucket::is_bucket;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::document::resolve_paths;
 use convoy_common::spec::{JobSpec, Reproducibility, WorkerCountError};
-use convoy_documents::scenario::{Action, Scenario};
+use convoy_toml_files::scenario::{Action, Scenario};
 use convoy_proto::v1;
 
 use super::bucket::move_into_bucket;
@@ -49,7 +49,7 @@ pub(super) async fn upload_inputs(
 ) -> anyhow::Result<String> {
     let mut spec = build_spec(scenario, local)?;
     let folder = match &scenario.job.spec {
-        Some(path) => convoy_documents::base_folder(path)?,
+        Some(path) => convoy_toml_files::base_folder(path)?,
         None => {
             current_dir().context("the current directory no longer exists; cd to one that does")?
         }
@@ -78,7 +78,7 @@ pub(super) fn parse_settings(scenario: &Scenario) -> Result<Vec<Setting>, UsageE
 /// Reads a spec with the scenario's overrides, and redirects its uploads to [`BUCKET_SUBFOLDER`].
 /// Leaves its relative paths as they are.
 pub(super) fn read_spec(path: &Path, scenario: &Scenario) -> anyhow::Result<JobSpec> {
-    let bytes = convoy_documents::read_bytes::<JobSpec>(path)?;
+    let bytes = convoy_toml_files::read_bytes::<JobSpec>(path)?;
     let name = path.display().to_string();
     let mut spec = parse_spec(&bytes, &name, &parse_settings(scenario)?)?;
     if scenario.has_action(Action::BucketOutage) && !uses_bucket(&spec) {
@@ -104,7 +104,7 @@ fn build_spec(scenario: &Scenario, local: Option<&LocalCluster>) -> anyhow::Resu
     let mut spec = match (&job.spec, local) {
         (Some(path), Some(local)) => {
             let mut spec = read_spec(path, scenario)?;
-            resolve_paths(&mut spec, &convoy_documents::base_folder(path)?);
+            resolve_paths(&mut spec, &convoy_toml_files::base_folder(path)?);
             // Use a fresh folder: job ids restart in a new cluster, and checkpoints are never
             // overwritten.
             spec.checkpoints.folder = local.checkpoints(scenario);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_common::ids::{JobId, NodeId};
-use convoy_documents::scenario::{Action, ClusterSize, Scenario};
+use convoy_toml_files::scenario::{Action, ClusterSize, Scenario};
 use convoy_output::eprint_line;
 use convoy_stores::mock::MockBucket;
 use tokio::time::{Instant, interval};

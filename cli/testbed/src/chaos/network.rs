@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use convoy_documents::scenario::{Action, Links, Scenario};
+use convoy_toml_files::scenario::{Action, Links, Scenario};
 use tokio::time::Instant;
 
 use crate::hosts::Hosts;

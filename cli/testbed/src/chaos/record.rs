@@ -1,7 +1,7 @@
 //! The record of a chaos run (faults, steps and process activity), and the recovery times derived
 //! from it. Does no I/O.
 
-use convoy_documents::scenario::Action;
+use convoy_toml_files::scenario::Action;
 use serde::Serialize;
 
 use super::spans::Spans;

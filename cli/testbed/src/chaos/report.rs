@@ -5,7 +5,7 @@ use convoy_cli::display::{plain_table, table};
 use convoy_cli::formatting::one_line;
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::JobId;
-use convoy_documents::scenario::Action;
+use convoy_toml_files::scenario::Action;
 use convoy_proto::v1;
 use serde::Serialize;
 use serde_json::{Value, json};

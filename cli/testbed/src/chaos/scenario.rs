@@ -4,7 +4,7 @@ use std::path::Path;
 
 use convoy_cli::failure::UsageError;
 use convoy_cli::formatting::count;
-use convoy_documents::scenario::{Action, FaultSpec, Scenario};
+use convoy_toml_files::scenario::{Action, FaultSpec, Scenario};
 
 use super::arguments::ChaosArguments;
 use super::job::{EPOCHS, no_job_error, parse_settings, read_spec};
@@ -86,7 +86,7 @@ pub(super) fn read_scenario(arguments: &ChaosArguments) -> anyhow::Result<Scenar
 /// The file at this path, or else the built-in scenario of this name.
 fn find_scenario(path: &Path) -> anyhow::Result<Scenario> {
     if path.exists() && !path.is_dir() {
-        return convoy_documents::read(path);
+        return convoy_toml_files::read(path);
     }
     if let Some((name, text)) = BUILT_IN.iter().find(|(name, _)| path == Path::new(name)) {
         return Ok(Scenario::parse(text, name)?);

@@ -2,7 +2,7 @@
 //! ones drawn from its seed. Does no I/O.
 
 use convoy_common::order::SplitMix64;
-use convoy_documents::scenario::{FaultSpec, RandomFaults, Scenario};
+use convoy_toml_files::scenario::{FaultSpec, RandomFaults, Scenario};
 
 /// Bounds the schedule if `mean_between_s` is far too small.
 const MAX_RANDOM_FAULTS: usize = 10_000;

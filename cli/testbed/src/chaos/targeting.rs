@@ -10,7 +10,7 @@ use std::fmt;
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::ids::NodeId;
 use convoy_common::worker_stage::WorkerStage;
-use convoy_documents::scenario::{Action, FaultSpec, Links, Target};
+use convoy_toml_files::scenario::{Action, FaultSpec, Links, Target};
 use convoy_proto::v1;
 use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
 use convoy_proto::v1::links::Condition;

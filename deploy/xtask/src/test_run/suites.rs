@@ -43,7 +43,7 @@ const CRATE_NEEDS: [(&str, &[Need]); 4] = [
     // For the NVRTC that torch brings.
     ("convoy-kernels", &[Need::Python(&python::TORCHVISION)]),
     ("convoy-torch", &[Need::Python(&python::TORCHVISION)]),
-    ("convoy-training", &[Need::Python(&python::TORCHVISION)]),
+    ("convoy-graph-training", &[Need::Python(&python::TORCHVISION)]),
     (
         "xtask",
         &[
@@ -123,8 +123,8 @@ impl Suite {
     pub(super) fn needs(self, is_slow: bool) -> Vec<Need> {
         let mut needs = match self {
             Self::Tidy | Self::Simulation => vec![Need::Compilers],
-            // Of the slow unit tests, only those of `convoy-training` need more than libtorch.
-            Self::UnitTests if is_slow => crate_needs("convoy-training"),
+            // Of the slow unit tests, only those of `convoy-graph-training` need more than libtorch.
+            Self::UnitTests if is_slow => crate_needs("convoy-graph-training"),
             Self::UnitTests => {
                 Vec::from_iter(CRATE_NEEDS.iter().flat_map(|row| crate_needs(row.0)))
             }

@@ -13,7 +13,7 @@ use convoy_data::{
     training_requests,
 };
 use convoy_engine::{BATCHES_AHEAD_PER_SHARD, DATA_THREADS};
-use convoy_training::{BatchSource, TrainingError};
+use convoy_graph_training::{BatchSource, TrainingError};
 
 use super::{Config, FORMAT};
 use crate::bench::arguments::MemberArguments;
@@ -106,7 +106,7 @@ impl Batches {
                 images: AlignedFloats::from(images.as_slice()),
                 stored: None,
                 pinned: None,
-                layout: convoy_training::layout(FORMAT),
+                layout: convoy_graph_training::layout(FORMAT),
                 labels: samples.map(|sample| (sample % classes) as i64).collect(),
                 samples: Vec::new(),
                 fields: Vec::new(),
@@ -130,7 +130,7 @@ impl Batches {
         let plan = EpochPlan::new(train.len() as u64, self.config.batch, shards)?;
         let (mean, std, augment) = (&spec.mean, &spec.std, &spec.augment);
         let transform = Transform::training(train.shape(), mean, std, augment, SEED)?
-            .with_layout(convoy_training::layout(FORMAT));
+            .with_layout(convoy_graph_training::layout(FORMAT));
         let epochs = EpochIndex(0)..EpochIndex(EPOCHS);
         let requests = training_requests(&plan, epochs, &assigned, StepIndex(0));
         let ordering = SampleOrdering::Shuffled { seed: SEED };

@@ -1,5 +1,5 @@
 use convoy_common::ids::JobId;
-use convoy_documents::scenario::Action;
+use convoy_toml_files::scenario::Action;
 use convoy_proto::v1;
 
 use super::super::record::{ChaosRecord, InjectedFault};

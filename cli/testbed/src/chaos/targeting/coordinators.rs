@@ -1,6 +1,6 @@
 //! Resolves a fault of the leader or a follower into a command for one coordinator.
 
-use convoy_documents::scenario::{Action, FaultSpec, Target};
+use convoy_toml_files::scenario::{Action, FaultSpec, Target};
 use convoy_proto::v1;
 use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
 

@@ -1,4 +1,4 @@
-use convoy_documents::scenario::Scenario;
+use convoy_toml_files::scenario::Scenario;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Selects the workers that a fault hits, and builds the commands for them.
 
 use convoy_common::worker_stage::WorkerStage;
-use convoy_documents::scenario::{Action, FaultSpec, Target};
+use convoy_toml_files::scenario::{Action, FaultSpec, Target};
 use convoy_proto::v1;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
 

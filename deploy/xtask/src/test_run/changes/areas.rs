@@ -93,7 +93,7 @@ pub(super) const TABLE: &Table<Area> = &[
     ("clippy.toml", &[]),
     ("common/access/", &[Security, Launch]),
     ("common/client/", &[Data, Coordinators, Launch]),
-    ("common/documents/", &[Training, Faults]),
+    ("common/toml-files/", &[Training, Faults]),
     ("common/files/", &[Training, Checkpoints]),
     ("common/hub/", &[Data]),
     ("common/inputs/", &[Data, Checkpoints, Scripts]),

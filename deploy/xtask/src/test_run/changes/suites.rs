@@ -17,7 +17,7 @@ const AGENT: Tests = Crate("convoy-agent");
 const COORDINATOR: Tests = Crate("convoy-coordinator");
 const FUZZ_TARGETS: Tests = Crate("fuzz-targets");
 const RUNTIME: Tests = Crate("convoy-runtime");
-const TRAINING: Tests = Crate("convoy-training");
+const TRAINING: Tests = Crate("convoy-graph-training");
 const WORKER: Tests = Crate("convoy-worker");
 
 const EVERYTHING: &[Tests] = &[
@@ -39,7 +39,7 @@ pub(super) const TABLE: &Table<Tests> = &[
     ("cli/datasets/", &[CLI, FUZZ_TARGETS]),
     ("cli/", &[CLI, Whole(Compat)]),
     ("common/access/", &[CLI, COORDINATOR, FUZZ_TARGETS]),
-    ("common/documents/", &[CLI, FUZZ_TARGETS, Whole(Compat)]),
+    ("common/toml-files/", &[CLI, FUZZ_TARGETS, Whole(Compat)]),
     ("common/inputs/", &[CLI, FUZZ_TARGETS, Whole(Compat)]),
     ("common/src/", &[CLI, Crate("convoy-state-machine"), FUZZ_TARGETS, Whole(Compat)]),
     ("common/status/", &[COORDINATOR, Whole(Compat)]),
@@ -91,7 +91,7 @@ pub(super) const TABLE: &Table<Tests> = &[
     ("worker/session/", &[RUNTIME, FUZZ_TARGETS, Whole(Simulation)]),
     ("worker/step/", &[TRAINING, WORKER, RUNTIME]),
     ("worker/torch/", &[TRAINING, WORKER]),
-    ("worker/training/", &[WORKER, Whole(Compat)]),
+    ("worker/graph-training/", &[WORKER, Whole(Compat)]),
     ("worker/", &[]),
 ];
 

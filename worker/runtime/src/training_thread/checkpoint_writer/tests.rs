@@ -8,7 +8,7 @@ use convoy_common::spec::{
 };
 use convoy_data::ImageShape;
 use convoy_torch::DeviceType;
-use convoy_training::{LossFunction, Trainer, TrainerSpec};
+use convoy_graph_training::{LossFunction, Trainer, TrainerSpec};
 use tokio::sync::mpsc;
 
 use super::*;
@@ -42,7 +42,7 @@ fn trainer() -> Trainer {
         },
         class_names: Vec::new(),
         class_weights: Vec::new(),
-        memory: convoy_training::MemorySpec::default(),
+        memory: convoy_graph_training::MemorySpec::default(),
         schedule: Schedule {
             peak: optimizer.learning_rate,
             warmup_steps: 0,

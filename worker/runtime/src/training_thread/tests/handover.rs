@@ -28,7 +28,7 @@ use convoy_membership::TrainingPosition;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::EvaluationCounts;
 use convoy_torch::DeviceType;
-use convoy_training::{LossFunction, Trainer, TrainerSpec, TrainingError, layout};
+use convoy_graph_training::{LossFunction, Trainer, TrainerSpec, TrainingError, layout};
 
 use crate::training_thread::epoch_end::{EpochEnd, EpochSkips};
 use crate::training_thread::handover::{Handover, HandoverError, History, StateInfo, hand_over};
@@ -104,7 +104,7 @@ impl Fixture {
             },
             class_names: Vec::new(),
             class_weights: Vec::new(),
-            memory: convoy_training::MemorySpec::default(),
+            memory: convoy_graph_training::MemorySpec::default(),
             schedule: Schedule {
                 peak: optimizer.learning_rate,
                 warmup_steps: 2,

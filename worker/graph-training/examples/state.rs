@@ -1,5 +1,5 @@
 //! Benchmarks how long the training thread takes to copy the state for a checkpoint and to compute
-//! its digest, for a ResNet-18 with momentum. Run `cargo run --release -p convoy-training --example
+//! its digest, for a ResNet-18 with momentum. Run `cargo run --release -p convoy-graph-training --example
 //! state -- [ROUNDS] [FILE]`; FILE receives all timings as JSON.
 //!
 //! As in a real job, each copy follows a training step (so caches are realistic) and is written by
@@ -26,7 +26,7 @@ use convoy_data::{Pipeline, SampleOrdering, Splits, Transform, open, training_re
 use convoy_step::reduce::ReduceTag;
 use convoy_step::slice_copy::SliceCopy;
 use convoy_torch::DeviceType;
-use convoy_training::{LossFunction, Trainer, TrainerSpec, layout};
+use convoy_graph_training::{LossFunction, Trainer, TrainerSpec, layout};
 
 const SAMPLES: u32 = 4096;
 const BATCH: u64 = 8;
@@ -142,7 +142,7 @@ fn resnet18(memory_format: MemoryFormat, splits: &Splits) -> TrainerSpec {
         },
         class_names: Vec::new(),
         class_weights: Vec::new(),
-        memory: convoy_training::MemorySpec::default(),
+        memory: convoy_graph_training::MemorySpec::default(),
         schedule: Schedule {
             peak: optimizer.learning_rate,
             warmup_steps: 0,

@@ -1,5 +1,5 @@
 """Runs the exporter many times in one process, since PyTorch starts slowly. See
-worker/training/src/tests/python.rs.
+worker/graph-training/src/tests/python.rs.
 
     python3 export_server.py EXPORTER_FOLDER TORCH_VERSION
 

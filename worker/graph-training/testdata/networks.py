@@ -1,4 +1,4 @@
-"""The other half of worker/training/src/model/tests/exported.rs: what PyTorch makes of networks of its libraries.
+"""The other half of worker/graph-training/src/model/tests/exported.rs: what PyTorch makes of networks of its libraries.
 
     python3 networks.py FOLDER SOURCE SIZE
 

@@ -1,4 +1,4 @@
-"""Modules with state, hooks and unusual outputs, for worker/training/src/tests/modules.rs.
+"""Modules with state, hooks and unusual outputs, for worker/graph-training/src/tests/modules.rs.
 
 A class whose docstring begins with "Refused: " must be refused with those words, and with its line
 that ends in `# here`. All others must train. The tests append a function `model`.
