@@ -4,12 +4,15 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use convoy_access::grpc::is_protocol_mismatch;
 use convoy_common::address::CoordinatorAddress;
+use convoy_proto::v1;
+use convoy_proto::v1::coordinators_client::CoordinatorsClient;
 use tonic::{Response, Status};
 
 use crate::connection::{Connection, dial};
 use crate::endpoints::Endpoints;
-use crate::error::ClientError;
+use crate::error::{ClientError, is_connection_loss};
 use crate::find::{AttemptError, Operation, try_until_leader};
 use crate::random::random_u64;
 
@@ -29,6 +32,8 @@ pub struct Caller {
     endpoints: Endpoints,
     cache: ConnectionCache,
     client: Arc<ClientState>,
+    /// The coordinators that have responded, and whose protocol was not refused.
+    checked: Arc<Mutex<Vec<CoordinatorAddress>>>,
 }
 
 /// The id and counter by which the state machine deduplicates a client's commands.
@@ -70,6 +75,7 @@ impl Caller {
         Self {
             endpoints,
             cache: ConnectionCache::default(),
+            checked: Arc::default(),
             client: ClientState::new(),
         }
     }
@@ -175,7 +181,10 @@ impl Caller {
                 address: &address,
                 is_healthy: false,
             };
-            let result = request(connection).await.map(Response::into_inner);
+            let result = match self.check_protocol(&address, &connection).await {
+                Ok(()) => request(connection).await.map(Response::into_inner),
+                Err(status) => Err(status),
+            };
             let result = result.map_err(|status| {
                 AttemptError::from_status(&address, operation.description, &status)
             });
@@ -183,6 +192,30 @@ impl Caller {
             result
         })
         .await
+    }
+
+    /// Precedes the first request to a coordinator with one that changes nothing. One with
+    /// protocol 2 would perform a request before its response showed the mismatch.
+    async fn check_protocol(
+        &self,
+        address: &CoordinatorAddress,
+        connection: &Connection,
+    ) -> Result<(), Status> {
+        if self.checked().contains(address) {
+            return Ok(());
+        }
+        let mut client = CoordinatorsClient::new(connection.clone());
+        match client.status(v1::StatusRequest { any: true }).await {
+            Err(status) if is_protocol_mismatch(&status) => return Err(status),
+            Err(status) if is_connection_loss(&status) => {}
+            // The request itself will get any other error too, if it applies to it.
+            Ok(_) | Err(_) => self.checked().push(address.clone()),
+        }
+        Ok(())
+    }
+
+    fn checked(&self) -> MutexGuard<'_, Vec<CoordinatorAddress>> {
+        self.checked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
