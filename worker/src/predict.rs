@@ -18,11 +18,11 @@ use convoy_checkpoint::WeightsFile;
 use convoy_common::task::FieldKind;
 use convoy_common::trained::{PredictReply, SamplePrediction, TrainedModel};
 use convoy_data::{Drawing, ImageReader, ImageShape};
+use convoy_graph_training::MetricSums;
+use convoy_graph_training::model::{self, Inference, Model};
 use convoy_metrics::MetricAccumulator;
 use convoy_runtime::json_lines;
 use convoy_torch::DeviceType;
-use convoy_graph_training::MetricSums;
-use convoy_graph_training::model::{self, Inference, Model};
 use tch::Tensor;
 
 use exchange::Exchange;

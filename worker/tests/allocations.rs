@@ -22,9 +22,9 @@ use convoy_data::synthetic::write_idx_dataset;
 use convoy_data::{Pipeline, SampleOrdering, Splits, Transform, training_requests};
 use convoy_engine::GroupReducer;
 use convoy_graph::shared_reductions;
+use convoy_graph_training::{LossFunction, Trainer, TrainerSpec, layout};
 use convoy_step::reduce::ReduceTag;
 use convoy_torch::DeviceType;
-use convoy_graph_training::{LossFunction, Trainer, TrainerSpec, layout};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, Stats, StatsAlloc};
 
 #[global_allocator]

@@ -20,11 +20,13 @@ use convoy_data::synthetic::write_idx_dataset;
 use convoy_data::{Batch, Pipeline, SampleOrdering, Splits, Transform, training_requests};
 use convoy_engine::GroupReducer;
 use convoy_graph::shared_reductions;
+use convoy_graph_training::{
+    BatchSource, LossFunction, Trainer, TrainerSpec, TrainingError, layout,
+};
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::StepReport;
 use convoy_step::state::Accounting;
 use convoy_torch::DeviceType;
-use convoy_graph_training::{BatchSource, LossFunction, Trainer, TrainerSpec, TrainingError, layout};
 
 const SEED: u64 = 23;
 const CLASSES: u32 = 4;

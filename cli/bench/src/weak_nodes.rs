@@ -21,9 +21,9 @@ use convoy_common::ids::NodeId;
 use convoy_common::limits::MAX_DATA_SHARDS;
 use convoy_common::scheduling::{CPU_LABEL, GPU_LABEL};
 use convoy_common::spec::AllreduceBenchmark;
-use convoy_toml_files::baseline::Baseline;
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
+use convoy_toml_files::baseline::Baseline;
 use serde_json::json;
 
 use self::figures::{NodeSpeed, node_speeds};

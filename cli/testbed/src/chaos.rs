@@ -44,9 +44,9 @@ use convoy_cli::failure::{self, EXIT_FAILURE};
 use convoy_cli::{Interrupt, Interrupts, result_file};
 use convoy_common::ids::JobId;
 use convoy_common::scheduling::JobRequest;
-use convoy_toml_files::scenario::{Scenario, ScenarioChecks};
 use convoy_output::{eprint_line, print_line};
 use convoy_proto::v1;
+use convoy_toml_files::scenario::{Scenario, ScenarioChecks};
 
 use self::checks::{Check, ReferenceWeights, ScenarioOutcome, run_checks};
 use self::driver::ChaosDriver;

@@ -23,10 +23,10 @@ use convoy_common::spec::{
 };
 use convoy_data::synthetic::write_cifar10_dataset;
 use convoy_data::{Pipeline, SampleOrdering, Splits, Transform, open, training_requests};
+use convoy_graph_training::{LossFunction, Trainer, TrainerSpec, layout};
 use convoy_step::reduce::ReduceTag;
 use convoy_step::slice_copy::SliceCopy;
 use convoy_torch::DeviceType;
-use convoy_graph_training::{LossFunction, Trainer, TrainerSpec, layout};
 
 const SAMPLES: u32 = 4096;
 const BATCH: u64 = 8;

@@ -18,6 +18,7 @@ use convoy_engine::{
     ClassResult, CopyBuffers, Engine, EngineError, Group, IncomingState, JobPlan, ProfileDetail,
     Readers, SharedReduction, StepRequest,
 };
+use convoy_graph_training::{BatchSource, StateBackup, Trainer, TrainingError};
 use convoy_replay::inspection::{InspectionRequest, SampleDescription, ShardInspection};
 use convoy_replay::losses::ShardOutputs;
 use convoy_step::reduce::{ReduceTag, Reducer};
@@ -25,7 +26,6 @@ use convoy_step::report::{EvaluationCounts, OwnShards, StepReport};
 use convoy_step::slice_copy::SliceCopy;
 use convoy_step::state::{Accounting, StateCounts};
 use convoy_step::times::StepTimes;
-use convoy_graph_training::{BatchSource, StateBackup, Trainer, TrainingError};
 
 use crate::regions::{copy_state, shared_reductions};
 

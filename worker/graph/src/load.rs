@@ -12,9 +12,9 @@ use convoy_common::spec::{Balance, JobSpec, NetworkSource, Precision, Reproducib
 use convoy_common::trained::{TrainedModel, TrainedTask};
 use convoy_data::{BalancedEpochs, Files, balanced_weights, image_input};
 use convoy_engine::{Engine, EngineError, EngineLoader, JobDescription, JobPlan, Readers};
+use convoy_graph_training::Trainer;
 use convoy_metrics::MetricAccumulator;
 use convoy_torch::DeviceType;
-use convoy_graph_training::Trainer;
 
 use crate::AllreduceBench;
 use crate::engine::{GraphEngine, engine_error};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use convoy_collective::{CollectiveError, Dtype, Elements, MemoryLocation, ReduceOp, SharedBuffer};
 use convoy_engine::{CopyBuffers, SharedReduction};
-use convoy_torch::{ElementType, Region};
 use convoy_graph_training::{ReduceOperation, Reduction, Trainer};
+use convoy_torch::{ElementType, Region};
 
 /// The buffers that the steps and evaluations of `trainer` all-reduce, each with its operation.
 pub fn shared_reductions(trainer: &Trainer) -> Vec<SharedReduction> {

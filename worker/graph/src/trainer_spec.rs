@@ -6,8 +6,8 @@ use convoy_common::schedule::Schedule;
 use convoy_common::spec::{JobSpec, ModelSpec};
 use convoy_data::ImageShape;
 use convoy_engine::EngineError;
-use convoy_torch::DeviceType;
 use convoy_graph_training::{LossFunction, MemorySpec, TrainerSpec, estimate_memory};
+use convoy_torch::DeviceType;
 
 use crate::engine::engine_error;
 

@@ -17,12 +17,12 @@ use convoy_common::spec::{
 use convoy_data::{ImageShape, Splits};
 use convoy_engine::GroupReducer;
 use convoy_graph::shared_reductions;
+use convoy_graph_training::{LossFunction, Trainer, TrainerSpec};
 use convoy_runtime::gpu_timeouts;
 use convoy_runtime::json_lines;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::times::StepTimes;
 use convoy_torch::DeviceType;
-use convoy_graph_training::{LossFunction, Trainer, TrainerSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

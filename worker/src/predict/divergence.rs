@@ -5,9 +5,9 @@ use anyhow::ensure;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::order::SplitMix64;
 use convoy_common::trained::PredictReply;
+use convoy_graph_training::model::{ModelError, StartingWeightsError};
 use convoy_output::eprint_line;
 use convoy_runtime::json_lines;
-use convoy_graph_training::model::{ModelError, StartingWeightsError};
 
 use super::{PredictArguments, Predictor};
 

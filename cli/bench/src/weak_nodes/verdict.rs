@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_toml_files::baseline::Baseline;
 use convoy_testbed::statistics::median;
+use convoy_toml_files::baseline::Baseline;
 use serde::Serialize;
 
 use super::figures::NodeSpeed;

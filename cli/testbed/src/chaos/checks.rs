@@ -1,9 +1,9 @@
 //! The pass/fail checks at the end of a chaos scenario. Does no I/O.
 
 use convoy_cli::formatting::{count, percent_roughly};
-use convoy_toml_files::scenario::ScenarioChecks;
 use convoy_proto::v1;
 use convoy_status::JobState;
+use convoy_toml_files::scenario::ScenarioChecks;
 use serde::Serialize;
 
 use super::record::{ChaosRecord, Percentiles, Recovery};

@@ -4,8 +4,8 @@
 #[cfg(test)]
 mod tests;
 
-use convoy_toml_files::scenario::Action;
 use convoy_proto::v1;
+use convoy_toml_files::scenario::Action;
 
 use super::checks::Check;
 use super::targeting::{ClusterSnapshot, FaultCommand, FaultTarget, Subject, live_workers};

@@ -12,12 +12,12 @@ use convoy_cli::failure;
 use convoy_cli::summary::completed_epochs;
 use convoy_client::{Caller, ChaosClient, CoordinatorsClient, JobsClient};
 use convoy_common::ids::{JobId, NodeId};
-use convoy_toml_files::scenario::{Action, Scenario};
 use convoy_output::eprint_line;
 use convoy_proto::v1;
 use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
 use convoy_status::JobState;
+use convoy_toml_files::scenario::{Action, Scenario};
 use futures::future::{join, join_all};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 

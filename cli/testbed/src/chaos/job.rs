@@ -14,8 +14,8 @@ use convoy_common::bucket::is_bucket;
 use convoy_common::diagnostic::Diagnostic;
 use convoy_common::document::resolve_paths;
 use convoy_common::spec::{JobSpec, Reproducibility, WorkerCountError};
-use convoy_toml_files::scenario::{Action, Scenario};
 use convoy_proto::v1;
+use convoy_toml_files::scenario::{Action, Scenario};
 
 use super::bucket::move_into_bucket;
 use super::local_cluster::LocalCluster;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use convoy_common::ids::{JobId, NodeId};
-use convoy_toml_files::scenario::{Action, ClusterSize, Scenario};
 use convoy_output::eprint_line;
 use convoy_stores::mock::MockBucket;
+use convoy_toml_files::scenario::{Action, ClusterSize, Scenario};
 use tokio::time::{Instant, interval};
 
 use super::arguments::ChaosArguments;

@@ -5,8 +5,8 @@ use convoy_cli::display::{plain_table, table};
 use convoy_cli::formatting::one_line;
 use convoy_common::goodput::Goodput;
 use convoy_common::ids::JobId;
-use convoy_toml_files::scenario::Action;
 use convoy_proto::v1;
+use convoy_toml_files::scenario::Action;
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -10,11 +10,11 @@ use std::fmt;
 use convoy_common::address::CoordinatorAddress;
 use convoy_common::ids::NodeId;
 use convoy_common::worker_stage::WorkerStage;
-use convoy_toml_files::scenario::{Action, FaultSpec, Links, Target};
 use convoy_proto::v1;
 use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
 use convoy_proto::v1::links::Condition;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
+use convoy_toml_files::scenario::{Action, FaultSpec, Links, Target};
 use serde::Serialize;
 
 use self::coordinators::target_coordinator;

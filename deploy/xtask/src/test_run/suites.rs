@@ -43,7 +43,10 @@ const CRATE_NEEDS: [(&str, &[Need]); 4] = [
     // For the NVRTC that torch brings.
     ("convoy-kernels", &[Need::Python(&python::TORCHVISION)]),
     ("convoy-torch", &[Need::Python(&python::TORCHVISION)]),
-    ("convoy-graph-training", &[Need::Python(&python::TORCHVISION)]),
+    (
+        "convoy-graph-training",
+        &[Need::Python(&python::TORCHVISION)],
+    ),
     (
         "xtask",
         &[

@@ -9,8 +9,8 @@ use convoy_client::{EventReader, EventsFrom};
 use convoy_common::bucket::UploadedCheckpoint;
 use convoy_common::ids::{Generation, JobId, StepIndex};
 use convoy_common::spec::JobSpec;
-use convoy_toml_files::scenario::{Action, Scenario};
 use convoy_proto::v1;
+use convoy_toml_files::scenario::{Action, Scenario};
 
 use super::ChaosDriver;
 use crate::chaos::checks::Check;

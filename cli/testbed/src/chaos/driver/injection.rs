@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::Context;
 use convoy_client::{ClientError, EventReader, EventsFrom};
 use convoy_common::ids::JobId;
-use convoy_toml_files::scenario::Action;
 use convoy_proto::v1;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
+use convoy_toml_files::scenario::Action;
 use futures::future::join_all;
 use tokio::time::timeout;
 

@@ -1,6 +1,6 @@
 use convoy_common::ids::JobId;
-use convoy_toml_files::scenario::Action;
 use convoy_proto::v1;
+use convoy_toml_files::scenario::Action;
 
 use super::super::record::{ChaosRecord, InjectedFault};
 use super::*;

@@ -1,8 +1,8 @@
 //! Resolves a fault of the leader or a follower into a command for one coordinator.
 
-use convoy_toml_files::scenario::{Action, FaultSpec, Target};
 use convoy_proto::v1;
 use convoy_proto::v1::coordinator_fault::Fault as CoordinatorFault;
+use convoy_toml_files::scenario::{Action, FaultSpec, Target};
 
 use super::{ClusterSnapshot, FaultCommand, FaultTarget, Subject, pick};
 

@@ -1,9 +1,9 @@
 //! Selects the workers that a fault hits, and builds the commands for them.
 
 use convoy_common::worker_stage::WorkerStage;
-use convoy_toml_files::scenario::{Action, FaultSpec, Target};
 use convoy_proto::v1;
 use convoy_proto::v1::node_fault::Fault as NodeFault;
+use convoy_toml_files::scenario::{Action, FaultSpec, Target};
 
 use super::{ClusterSnapshot, FaultCommand, FaultTarget, Subject, node_id, pick};
 

@@ -7,8 +7,8 @@ use convoy_common::spec::{
     Reproducibility,
 };
 use convoy_data::ImageShape;
-use convoy_torch::DeviceType;
 use convoy_graph_training::{LossFunction, Trainer, TrainerSpec};
+use convoy_torch::DeviceType;
 use tokio::sync::mpsc;
 
 use super::*;

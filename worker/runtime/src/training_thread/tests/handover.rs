@@ -24,11 +24,11 @@ use convoy_data::synthetic::write_idx_dataset;
 use convoy_data::{Pipeline, SampleOrdering, Splits, Transform, training_requests};
 use convoy_engine::GroupReducer;
 use convoy_graph::{GraphEngine, shared_reductions};
+use convoy_graph_training::{LossFunction, Trainer, TrainerSpec, TrainingError, layout};
 use convoy_membership::TrainingPosition;
 use convoy_step::reduce::ReduceTag;
 use convoy_step::report::EvaluationCounts;
 use convoy_torch::DeviceType;
-use convoy_graph_training::{LossFunction, Trainer, TrainerSpec, TrainingError, layout};
 
 use crate::training_thread::epoch_end::{EpochEnd, EpochSkips};
 use crate::training_thread::handover::{Handover, HandoverError, History, StateInfo, hand_over};
