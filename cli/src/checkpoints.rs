@@ -32,8 +32,8 @@ pub(crate) struct CheckpointChoice {
     /// Step of the checkpoint, as `convoy checkpoint ls` prints it; the newest one by default.
     #[arg(long)]
     pub(crate) step: Option<u64>,
-    /// Use the best checkpoint, by accuracy or by `training.best_by`. If it was not kept
-    /// (`checkpoints.keep_best`), use the best remaining one, with a warning.
+    /// Use the best checkpoint, by accuracy or by `training.best_by`. Fails if it was not kept
+    /// (`checkpoints.keep_best`).
     #[arg(long, conflicts_with = "step")]
     pub(crate) best: bool,
 }

@@ -54,7 +54,7 @@ pub(crate) async fn read(
         let error = match read_committed(job, &view, committed).await {
             Ok(checkpoint) => {
                 if choice.best {
-                    warn_unless_best(&view);
+                    warn_of_loss(&view);
                 }
                 return Ok(checkpoint);
             }
@@ -125,7 +125,7 @@ async fn read_from_disks(
 pub(super) fn best_manifest(view: &v1::JobView) -> anyhow::Result<Manifest> {
     let best = manifest_from_proto(select_checkpoint(view, BEST)?)?;
     check_is_best(view, best.step.0)?;
-    warn_unless_best(view);
+    warn_of_loss(view);
     Ok(best)
 }
 
@@ -139,18 +139,20 @@ fn check_is_best(view: &v1::JobView, step: u64) -> Result<(), Diagnostic> {
     Err(Diagnostic::error(Code::INVALID_CHECKPOINT, headline).hint(hint))
 }
 
-/// Warns if a better checkpoint than the best one that is left was lost or not kept.
-pub(crate) fn warn_unless_best(view: &v1::JobView) {
+/// Fails if the job has a best epoch, but not its checkpoint.
+pub(crate) fn check_best_exists(view: &v1::JobView) -> anyhow::Result<()> {
+    if view.best_step.is_some() {
+        best_manifest(view)?;
+    }
+    Ok(())
+}
+
+/// Warns if a checkpoint was lost, since one that was never evaluated may have been better.
+fn warn_of_loss(view: &v1::JobView) {
     if let Some(lost) = view.lost_checkpoints.values().next_back() {
         emit(&Diagnostic::warning(
             Code::INVALID_CHECKPOINT,
             one_line(lost),
-        ));
-    }
-    if let Some(note) = convoy_status::Job::from(view.clone()).best_not_kept {
-        emit(&Diagnostic::warning(
-            Code::OTHER,
-            format!("using the best checkpoint that was kept; {note}"),
         ));
     }
 }

@@ -12,7 +12,7 @@
 //! JOB.TOKEN/data-list                     names the objects that the data had at the start
 //! JOB.TOKEN/began-UNIX_MS                 the same for all jobs that continue one another
 //! JOB.TOKEN/continued-STEP                another job needs the checkpoints up to this step
-//! job-files/JOB.TOKEN/                    its loss files and output files
+//! job_files/JOB.TOKEN/                    its loss files and output files
 //! ```
 //!
 //! **Invariant:** a job writes and deletes only in the folders with its owner token, and replaces

@@ -2,8 +2,8 @@
 //! job's folder, so that their number does not slow the listings that each checkpoint needs.
 //!
 //! ```text
-//! job-files/JOB.TOKEN/NODE/MODIFIED-VERSION/PATH   a file; see `v1::OutputFile`
-//! job-files/JOB.TOKEN/NODE/synced-STEP             the node's files are complete up to this step
+//! job_files/JOB.TOKEN/NODE/MODIFIED-VERSION/PATH   a file; see `v1::OutputFile`
+//! job_files/JOB.TOKEN/NODE/synced-STEP             the node's files are complete up to this step
 //! ```
 //!
 //! **Invariant:** a file is deleted only once a newer version of it is stored. A node whose disk
@@ -22,7 +22,7 @@ use convoy_stores::{Cancellation, MAX_CONNECTIONS, RemoteFile, StoreError, Uploa
 use crate::CheckpointBucket;
 use crate::transfers::for_each_in_parallel;
 
-const ROOT: &str = "job-files";
+const ROOT: &str = "job_files";
 const SYNCED_PREFIX: &str = "synced-";
 /// The limit of S3 and Google Cloud Storage.
 const MAX_KEY_BYTES: usize = 1024;

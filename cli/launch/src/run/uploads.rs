@@ -89,9 +89,7 @@ pub(super) async fn lineage(prepared: &PreparedRun<'_>) -> anyhow::Result<Lineag
             Diagnostic::error(Code::JOB_STATE, "there is nothing to resume in the bucket")
                 .hint("omit --resume to start over")
         );
-        if earlier.is_none() {
-            check_code(&spec, &folder)?;
-        }
+        check_code(&spec, &folder)?;
         Lineage::new(&spec, earlier, data)
     };
     // Use a blocking thread, because the embedded coordinator runs on the current one.

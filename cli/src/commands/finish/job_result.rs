@@ -38,7 +38,7 @@ pub(super) async fn write(
         .last()
         .context("there is no checkpoint")?;
     if spec.python.as_ref().is_some_and(|python| python.load_best) {
-        from_job::warn_unless_best(&job.view);
+        from_job::check_best_exists(&job.view)?;
     }
     let audit = JobHistory::read(job).await?.audit;
     let progress = job.view.progress.clone().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Keeps a job's object storage bucket up to date. The leader orders one agent at a time to upload
 //! a checkpoint and the job's *record* (the metadata from which a new job can continue the
 //! training). Training never waits for this, and checkpoints that expire before their turn are
-//! skipped. Progress is published as an annotation on the job, called its *note* here.
+//! skipped. Progress is committed as the job's upload *note*.
 //!
 //! When a job stops, its machines may be about to shut down. So its *saved step*, the newest
 //! checkpoint, is uploaded before any other.

@@ -78,6 +78,17 @@ fn files_are_uploaded_again_after_the_workers_have_exited_and_before_the_job_is_
 }
 
 #[test]
+fn node_that_cannot_upload_its_files_does_not_hold_back_the_note() {
+    let mut fixture = Fixture::training_with_bucket(2, Some("s3://b"));
+    fixture.report_completion(Generation(1));
+    assert_eq!(take_uploads(&mut fixture), [Some(2)]);
+    report_uploaded(&mut fixture, &[2]);
+    report_exits(&mut fixture);
+    let [_, note] = answer(&mut fixture, Err("denied".to_owned()));
+    assert!(note.is_some());
+}
+
+#[test]
 fn unreadable_copy_is_a_warning_until_a_later_order_uploads_it() {
     let mut fixture = finished();
     for _ in 0..2 {

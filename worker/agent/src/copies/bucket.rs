@@ -87,8 +87,11 @@ fn try_sync(
     if let Some(own) = own.filter(|own| !own.has_final_model()) {
         upload_inputs(&bucket, own, &spec, pins, &context.store, cancellation)?;
     }
-    if own.is_some() {
-        upload_files(context, node, &bucket, &order, owner.token, cancellation)?;
+    // The checkpoint is stored, so the order has succeeded. Readers notice missing files.
+    if own.is_some()
+        && let Err(error) = upload_files(context, node, &bucket, &order, owner.token, cancellation)
+    {
+        tracing::warn!(%job, "{}", error_text(&error));
     }
     Ok(v1::BucketSynced {
         failure: None,

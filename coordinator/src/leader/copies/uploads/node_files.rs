@@ -54,6 +54,16 @@ pub(super) fn due_nodes<'a>(
     nodes.into_iter().filter(is_due).collect()
 }
 
+/// Whether a connected node has newer files than those in `uploaded`, or may still get some.
+pub(super) fn are_due(
+    job: &Job,
+    uploaded: &BTreeMap<NodeId, FilesVersion>,
+    sessions: &Sessions,
+) -> bool {
+    let nodes = due_nodes(job, &Summary::new(job), uploaded, sessions);
+    !nodes.is_empty() || may_change(job, sessions)
+}
+
 /// Whether a process of the job may still write files that its agent could then upload.
 pub(super) fn may_change(job: &Job, sessions: &Sessions) -> bool {
     worker_nodes(job).any(|node| sessions.agent(node).is_some())

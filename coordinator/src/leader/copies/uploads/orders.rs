@@ -9,6 +9,7 @@ use convoy_common::ids::NodeId;
 use convoy_common::redaction::masked_spec;
 use convoy_state_machine::Command;
 use convoy_state_machine::codec::encode_record;
+use convoy_state_machine::job::Job;
 use convoy_state_machine::node::Node;
 use convoy_state_machine::records::Checkpoint;
 
@@ -98,11 +99,13 @@ impl<L: Log> Leader<L> {
     /// is sent.
     fn order_upload(&mut self, number: u64) -> Option<()> {
         let Uploads { planner, jobs, .. } = &mut self.copies.uploads;
-        let Some(job) = self
-            .cluster
-            .job_by_number(number)
-            .filter(|job| !is_settled(job))
-        else {
+        // A note from the training does not cover the files that were written after it.
+        let has_due_files = |job: &Job| {
+            let state = jobs.get(&number);
+            state.is_some_and(|state| node_files::are_due(job, &state.files, &self.sessions))
+        };
+        let job = self.cluster.job_by_number(number);
+        let Some(job) = job.filter(|job| !is_settled(job) || has_due_files(job)) else {
             jobs.remove(&number);
             return None;
         };
@@ -225,6 +228,11 @@ impl<L: Log> Leader<L> {
             Err(_) if order.is_cancelled => return,
             Err(reason) => {
                 state.problem = Some(format!("on node {node}, {reason}"));
+                // One node's files must not hold back the note of the model. Readers of the bucket
+                // notice that they are missing.
+                if order.checkpoint.is_none() && state.synced.as_ref() == Some(&order.summary) {
+                    state.files.insert(node.clone(), order.files);
+                }
                 return;
             }
         };
