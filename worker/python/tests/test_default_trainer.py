@@ -103,6 +103,13 @@ def test_call_that_does_not_run_is_refused_if_it_would_change_the_training(proje
     assert subjects == ([ignored] if ignored else [])
 
 
+def test_early_stopping_of_the_module_is_refused_before_it_could_fail_the_job(project):
+    imported = "from lightning.pytorch.callbacks import EarlyStopping"
+    hook = "Module.configure_callbacks = lambda self: [EarlyStopping('val_loss')]"
+    (change,) = load(write(project, imported, hook)).refusals.found["trainer"]
+    assert change.endswith("have no effect: EarlyStopping")
+
+
 def test_data_of_the_spec_needs_evaluate_instead_of_a_validation_step(project):
     with pytest.raises(ScriptError, match="define evaluate"):
         load(write(project), classes=2)

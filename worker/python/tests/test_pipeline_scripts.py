@@ -286,6 +286,13 @@ def test_module_without_a_trainer_needs_steps_for_the_epochs_of_its_pipeline(pro
 
 
 @pytest.mark.usefixtures("lightning", "wds")
+def test_module_without_a_trainer_takes_the_limit_of_an_endless_pipeline_from_the_spec(project):
+    with_lightning(project, f"training = lambda: {RESAMPLED}")
+    project.set(python={"main": False}, training={"steps": 6, "evaluate_every_steps": 3})
+    assert "epoch_length" not in load(project, test_samples=0).refusals.found
+
+
+@pytest.mark.usefixtures("lightning", "wds")
 def test_endless_pipeline_needs_a_limit(project):
     with pytest.raises(ScriptError, match="never end.*with_epoch"):
         load(with_lightning(project, f"training = lambda: {RESAMPLED}"))

@@ -59,7 +59,10 @@ def limited(batches: float, limits: Limits) -> int:
         problem = "never end" if batches == math.inf else "have no batches"
         raise ScriptError(
             f"the epochs of the training pipeline {problem}",
-            hint="choose their length with with_epoch(), or set the Trainer's max_steps",
+            hint=[
+                "choose their length with with_epoch(), or set the Trainer's max_steps",
+                "for a module without a Trainer, set training.steps",
+            ],
         )
     return int(batches)
 

@@ -186,7 +186,7 @@ class Snapshot:
             raise StateMismatch(
                 "the checkpoint and this job differ in whether the Trainer's own loop runs",
                 hint=[
-                    "keep python.main and python.form as they were",
+                    "keep python.main as it was",
                     "or get the weights with `convoy fetch`, and load them in a new job",
                 ],
             )

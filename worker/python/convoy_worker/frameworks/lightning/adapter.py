@@ -17,7 +17,11 @@ from convoy_worker.frameworks.batches import batches_per_pass, collate_in_batche
 from convoy_worker.frameworks.copying import TrainerCopier
 from convoy_worker.frameworks.lightning import hooks, loaders, migrations
 from convoy_worker.frameworks.lightning.callbacks import ranking_callback
-from convoy_worker.frameworks.lightning.default_trainer import default_call, has_outside_data
+from convoy_worker.frameworks.lightning.default_trainer import (
+    default_call,
+    has_outside_data,
+    remove_unusable_callbacks,
+)
 from convoy_worker.frameworks.lightning.rank_loaders import FirstDraws, LoopInLoader, TrainingLoader
 from convoy_worker.frameworks.lightning.refusals import refuse_unsupported_settings
 from convoy_worker.frameworks.lightning.schedule import Schedule
@@ -49,6 +53,8 @@ class Adapter:
     def __init__(self, script: Script, call: TrainerCall) -> None:
         self.script = script
         self.template = template = Template(script, call)
+        if not script.is_main:
+            remove_unusable_callbacks(script, template.trainer)
         if not template.hardware.is_distributed:
             # Convoy combines the values of the ranks itself.
             warnings.filterwarnings("ignore", "It is recommended to use `self.log.*sync_dist")

@@ -12,7 +12,7 @@ from typing import Any
 from torch.utils import data
 
 from convoy_worker.data.pipelines.reading import is_streamed
-from convoy_worker.frameworks.lightning import hooks, loaders
+from convoy_worker.frameworks.lightning import callbacks, hooks, loaders
 from convoy_worker.process.errors import ScriptError
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.contract import CONTRACT, is_function
@@ -188,6 +188,18 @@ def refuse_own_trainer(script: Script) -> None:
         ignored,
         "to follow the script's own call of fit(), set python.main = true",
     )
+
+
+def remove_unusable_callbacks(script: Script, trainer: Any) -> None:
+    """Only a job with `python.main` can stop early and write the Trainer's checkpoints."""
+    unusable = callbacks.of_kind(trainer, "EarlyStopping", "Checkpoint")
+    script.refuse_all(
+        "trainer",
+        "these callbacks of configure_callbacks() have no effect",
+        [type(callback).__name__ for callback in unusable],
+        "use training.patience and [checkpoints], or call fit() and set python.main = true",
+    )
+    trainer.callbacks = [callback for callback in trainer.callbacks if callback not in unusable]
 
 
 def check_batch_parameter(script: Script) -> None:

@@ -69,7 +69,7 @@ def replace_stream(script: Script, call: TrainerCall, loader: Any) -> Any:
     limits = streams.Limits(
         devices=devices_per_node(call) * node_count(call),
         accumulation=trainer.accumulate_grad_batches,
-        max_steps=int(trainer.max_steps),
+        max_steps=int(trainer.max_steps) if script.is_main else script.training.get("steps", -1),
         batches=trainer.limit_train_batches,
     )
     # The new loader has that length.
