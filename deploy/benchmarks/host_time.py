@@ -104,11 +104,11 @@ def serve(tree: Path, connection: Connection) -> None:
 
     import_module("support.package").load()
     groups = import_module("support.groups")
-    replica = import_module("convoy_worker.ranks.replica")
+    runner = import_module("convoy_worker.ranks.runner")
     seconds: dict[str, float] = {}
     for name in ("own_ranks", "train", "commit", "fetch"):
-        time_calls(replica.RankReplica, name, seconds)
-    time_calls(replica.Lockstep, "run", seconds)
+        time_calls(runner.RankRunner, name, seconds)
+    time_calls(runner.Lockstep, "run", seconds)
     # This stands in for the Rust half.
     time_calls(groups.Exchange, "submit", seconds)
     groups.Worker.seconds = lambda _: seconds

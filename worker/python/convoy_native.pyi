@@ -14,7 +14,7 @@ class Link:
     """Starts the all-reduces of a step without ranks. Its methods may raise `GroupBroken`."""
 
     def submit(self, index: int) -> None:
-        """Starts summing the tensor with this index in the result of `Replica.build`."""
+        """Starts summing the tensor with this index in the result of `Runner.build`."""
 
     def check(self) -> None:
         """Raises if the group has failed."""

@@ -12,9 +12,9 @@ from pathlib import Path
 
 NOTES = Path("data")
 Lockstep = sys.modules["convoy_worker.distributed.lockstep"].Lockstep
-RankReplica = sys.modules["convoy_worker.ranks.replica"].RankReplica
+RankRunner = sys.modules["convoy_worker.ranks.runner"].RankRunner
 plain_send = Lockstep.send
-plain_train = RankReplica.train
+plain_train = RankRunner.train
 
 
 def train(self, step, shards, is_shadow, *arguments):
@@ -46,4 +46,4 @@ def send(self, call):
 
 
 Lockstep.send = send
-RankReplica.train = train
+RankRunner.train = train

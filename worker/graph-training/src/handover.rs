@@ -18,7 +18,7 @@ use crate::error::TrainingError;
 use crate::gradients::GradientSums;
 use crate::trainer::Trainer;
 
-/// A replica's state from before a handover.
+/// A trainer's state from before a handover.
 pub struct StateBackup {
     values: Backup,
     counts: StateCounts,
@@ -53,7 +53,7 @@ impl Trainer {
         }
     }
 
-    /// Rolls the replica back to `backup`.
+    /// Rolls the trainer back to `backup`.
     ///
     /// # Errors
     /// If libtorch fails.

@@ -1,7 +1,7 @@
 //! A worker's computation: models, the training step, evaluation, and the state saved in
 //! checkpoints.
 //!
-//! A [`Trainer`] owns one replica of the model. It all-reduces through the [`Reducer`] it is given
+//! A [`Trainer`] owns one copy of the model. It all-reduces through the [`Reducer`] it is given
 //! and depends on no particular collective. [`convoy_common::course`] decides which step comes
 //! next.
 //!

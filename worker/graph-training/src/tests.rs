@@ -1,4 +1,4 @@
-//! Trainer tests and their shared fixtures. Replicas train on real data files and all-reduce
+//! Trainer tests and their shared fixtures. Trainers train on real data files and all-reduce
 //! through an in-process group.
 
 mod canary;

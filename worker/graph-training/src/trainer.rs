@@ -1,4 +1,4 @@
-//! [`Trainer`]: one replica of a job's model and optimizer, and its connection to the group of
+//! [`Trainer`]: one copy of a job's model and optimizer, and its connection to the group of
 //! workers that train together (the *members*). Each set of members is a numbered *generation*.
 
 use std::sync::Arc;
@@ -42,7 +42,7 @@ use crate::trainer_spec::TrainerSpec;
 /// The unfreezing step of a backbone that stays frozen for the whole job.
 const NEVER: StepIndex = StepIndex(u64::MAX);
 
-/// One replica of the job's state, and the step that advances it.
+/// One copy of the job's state, and the step that advances it.
 pub struct Trainer {
     pub(crate) device_type: DeviceType,
     pub(crate) model: Model,
@@ -148,7 +148,7 @@ fn setup_error(source: TchError) -> TrainingError {
 }
 
 impl Trainer {
-    /// Builds the model from its seed. The replica has no peers until [`Trainer::connect`].
+    /// Builds the model from its seed. The trainer has no peers until [`Trainer::connect`].
     ///
     /// # Errors
     /// If the images don't fit the model or libtorch fails.

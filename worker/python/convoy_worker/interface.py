@@ -12,9 +12,9 @@ from convoy_worker.diagnostics.profiler import Profiler
 from convoy_worker.diagnostics.trial import Trial
 from convoy_worker.frameworks.selection import adapt, needs_default_trainer
 from convoy_worker.loss.checks import LossChecks
-from convoy_worker.loss.replica import LossReplica
+from convoy_worker.loss.runner import LossRunner
 from convoy_worker.ranks.checks import RankChecks
-from convoy_worker.ranks.replica import RankReplica
+from convoy_worker.ranks.runner import RankRunner
 from convoy_worker.state.handover import Handover
 
 
@@ -26,8 +26,8 @@ def import_script(
     data_shards: int,
     raw_samples: tuple[list[int], int] | None = None,
     plans_all_draws: bool = False,
-) -> LossReplica | RankReplica:
-    """Imports the script that the job spec names, and returns this worker's *replica* of it.
+) -> LossRunner | RankRunner:
+    """Imports the script that the job spec names, and returns this worker's *runner* of it.
 
     With `has_ranks`, each of the `data_shards` (the fixed parts of a batch) acts as one
     `torch.distributed` rank. `classes` is the number of classes, and is given only if the data
@@ -39,22 +39,22 @@ def import_script(
     spec["training"]["plans_all_draws"] = plans_all_draws
     if raw_samples:
         spec["data"]["samples"] = raw_samples
-    replica_type = RankReplica if has_ranks else LossReplica
-    replica = replica_type(spec, on_gpu, classes, data_shards)
-    if isinstance(replica, LossReplica) and needs_default_trainer(replica.script):
-        replica = with_ranks(replica)
-    replica.open_data(adapt)
+    runner_type = RankRunner if has_ranks else LossRunner
+    runner = runner_type(spec, on_gpu, classes, data_shards)
+    if isinstance(runner, LossRunner) and needs_default_trainer(runner.script):
+        runner = with_ranks(runner)
+    runner.open_data(adapt)
     check_output.end_import()
-    return replica
+    return runner
 
 
-def with_ranks(imported: LossReplica) -> RankReplica:
-    """Replaces a replica that has only imported its script, which must not be imported again."""
+def with_ranks(imported: LossRunner) -> RankRunner:
+    """Replaces a runner that has only imported its script, which must not be imported again."""
     imported.leave_world()
-    replica = RankReplica.__new__(RankReplica)
-    vars(replica).update(vars(imported))
-    replica.join_world(imported.script.path)
-    return replica
+    runner = RankRunner.__new__(RankRunner)
+    vars(runner).update(vars(imported))
+    runner.join_world(imported.script.path)
+    return runner
 
 
 def finish_script(spec_json: str, result_json: str, on_gpu: bool) -> int:
@@ -62,14 +62,14 @@ def finish_script(spec_json: str, result_json: str, on_gpu: bool) -> int:
     return finishing.run(json.loads(spec_json), json.loads(result_json), on_gpu)
 
 
-def create_checks(replica: LossReplica | RankReplica) -> Checks:
-    """Call this after `Replica.build`."""
-    return RankChecks(replica) if isinstance(replica, RankReplica) else LossChecks(replica)
+def create_checks(runner: LossRunner | RankRunner) -> Checks:
+    """Call this after `Runner.build`."""
+    return RankChecks(runner) if isinstance(runner, RankRunner) else LossChecks(runner)
 
 
-def create_handover(replica: LossReplica | RankReplica) -> Handover:
+def create_handover(runner: LossRunner | RankRunner) -> Handover:
     """Creates the buffers through which one worker sends its training state to another."""
-    return Handover(replica.device)
+    return Handover(runner.device)
 
 
 def create_trial(checks: Checks) -> Trial:

@@ -5,7 +5,7 @@
 //! A *probe* computes one data shard of a batch and hashes the results. The *canary* is a hash of
 //! the startup results and library versions; workers with equal canaries form a *numerics class*.
 //! *Drift* is a change to script attributes that are not part of the saved state. A script *with
-//! ranks* uses `torch.distributed`, and has one model replica per data shard.
+//! ranks* uses `torch.distributed`, and has one model per data shard.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -202,7 +202,7 @@ impl ScriptEngine {
             return Ok(());
         }
         let pass = self.latest_request(steps).epoch;
-        let digest = self.replica.sampler_digest(pass.0)?;
+        let digest = self.runner.sampler_digest(pass.0)?;
         let own = Snapshot::from([("draws".to_owned(), digest)]);
         if gather(group, &own)?.iter().all(|other| *other == own) {
             return Ok(());
@@ -281,7 +281,7 @@ impl ScriptEngine {
 
     /// Adds the code, the headline and the hints of `warning` to the warnings about the script.
     pub(crate) fn warn(&self, warning: Diagnostic) -> Result<(), EngineError> {
-        self.replica
+        self.runner
             .warn(warning.code.as_str(), &warning.headline, warning.hints)
     }
 
@@ -307,7 +307,7 @@ impl ScriptEngine {
         };
         self.check_drift(step)?;
         if self.has_ranks {
-            // A probe would make the other members build rank 0's replica.
+            // A probe would make the other members build rank 0.
             return Ok(None);
         }
         let stored = StoredProbe {
@@ -320,7 +320,7 @@ impl ScriptEngine {
             .map_err(EngineError::fatal)
     }
 
-    /// Fails if attributes outside the state have changed, and a new replica gives other results.
+    /// Fails if attributes outside the state have changed, and a new rank gives other results.
     pub(crate) fn check_drift(&self, steps: StepIndex) -> Result<(), EngineError> {
         if !self.checks.has_new_drift()? {
             return Ok(());

@@ -42,7 +42,7 @@ impl ScriptEngine {
         let evaluation = self.plan.evaluation;
         let first_size = evaluation.samples.min(evaluation.micro_batch);
         if let Some(request) = self.other_size(Phase::Evaluate, first_size) {
-            self.replica.begin_evaluation(0)?;
+            self.runner.begin_evaluation(0)?;
             self.evaluate_batch(&self.batches.load(request)?)?;
         }
         // Don't report attributes that these extra calls changed as changes made by training.
@@ -54,7 +54,7 @@ impl ScriptEngine {
         // Any size other than the first batch's will do, except 1.
         let resized = |batch: &Batch| {
             let size = if batch.indexes.len() == 2 { 3 } else { 2 };
-            Ok::<_, EngineError>((self.replica.resize(&batch.source, size)?, size as u64))
+            Ok::<_, EngineError>((self.runner.resize(&batch.source, size)?, size as u64))
         };
         if !self.spec.has_equal_shards() {
             let first = self.plan.request(StepIndex(0), ShardIndex(0));
@@ -64,8 +64,8 @@ impl ScriptEngine {
         let has_raw_test = self.spec.raw_data().is_some_and(|raw| !raw.test.is_empty());
         if has_raw_test && let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
             let (source, size) = resized(&batch)?;
-            self.replica.begin_evaluation(0)?;
-            self.replica.evaluate(&source, 0, 0, size)?;
+            self.runner.begin_evaluation(0)?;
+            self.runner.evaluate(&source, 0, 0, size)?;
         }
         Ok(())
     }

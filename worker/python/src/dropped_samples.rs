@@ -53,14 +53,14 @@ impl RawSource {
     pub(crate) fn account_for_drops(&self, mut batch: Batch) -> Result<Batch, EngineError> {
         self.keep_decoded_rows(&mut batch)?;
         let is_usable = batch.kept_samples() > 0;
-        if is_usable && batch.request == self.first_request() && !self.replica.has_ranks()? {
+        if is_usable && batch.request == self.first_request() && !self.runner.has_ranks()? {
             // The startup check loads this batch, so later steps need not download it again.
             self.weightless_substitute.get_or_init(|| batch.clone());
         }
         if is_usable || batch.request.split != Split::Train {
             return Ok(batch);
         }
-        let substitute = match self.replica.has_ranks()? {
+        let substitute = match self.runner.has_ranks()? {
             true => self.trained_substitute(&batch.request)?,
             false => self.weightless_substitute()?,
         };
@@ -71,7 +71,7 @@ impl RawSource {
 
     /// Returns the description of a sample that could not be decoded, if there was one.
     fn keep_decoded_rows(&self, batch: &mut Batch) -> Result<Option<String>, EngineError> {
-        let wait = || self.replica.kept_rows(&batch.source);
+        let wait = || self.runner.kept_rows(&batch.source);
         let Some(kept) = activity::during(batch.describe(), wait)? else {
             return Ok(None);
         };
@@ -91,7 +91,7 @@ impl RawSource {
                         a batch, so it trains on the samples of another step instead";
         let hint = "to make that rarer, raise training.global_batch or lower training.data_shards";
         let code = Code::CHANGED_TRAINING;
-        self.replica
+        self.runner
             .warn(code.as_str(), headline, vec![hint.to_owned()])?;
         self.find_substitute(empty, self.candidates(empty))
     }

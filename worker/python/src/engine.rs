@@ -3,7 +3,7 @@
 //!
 //! Each batch is split into *data shards*, which the workers of a *group* share. A *spare* is a
 //! worker without a shard. A script *with ranks* uses `torch.distributed`, and has one model
-//! replica per data shard.
+//! per data shard.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -39,7 +39,7 @@ use crate::checks::CheckBatches;
 use crate::exchange::Slots;
 use crate::failure;
 use crate::gradient_buckets::GradientBuckets;
-use crate::interface::calls::{self, Checks, Profiler, Replica};
+use crate::interface::calls::{self, Checks, Profiler, Runner};
 use crate::interruption::interruptible;
 use crate::latest_step::LatestStep;
 use crate::link::Link;
@@ -56,7 +56,7 @@ pub(crate) struct ScriptEngine {
     pub(crate) has_ranks: bool,
     pub(crate) plan: JobPlan,
     pub(crate) dataset: Fingerprint,
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) runner: Arc<Runner>,
     pub(crate) checks: Checks,
     pub(crate) batches: Box<dyn Batches>,
     /// Set with `python.decode`.
@@ -104,7 +104,7 @@ impl ScriptEngine {
         }
         // Nothing is submitted through this link, so its tag is unused.
         let link = Link::new(Arc::clone(&self.reducer), ReduceTag::default());
-        if let Err(error) = self.replica.report_progress_to(link) {
+        if let Err(error) = self.runner.report_progress_to(link) {
             tracing::warn!(%error, "validation batches will not count as progress");
         }
     }
@@ -124,7 +124,7 @@ impl Engine for ScriptEngine {
         has_spares: bool,
     ) -> Result<Vec<SharedReduction>, EngineError> {
         if !self.has_ranks {
-            self.buckets = GradientBuckets::arrange(&self.replica)?;
+            self.buckets = GradientBuckets::arrange(&self.runner)?;
         }
         let len = self.state.magnitudes.len() + if has_spares { self.flag_count } else { 0 };
         self.measured = Arc::new(HostBuffer::new(vec![0; len]));
@@ -255,7 +255,7 @@ impl Engine for ScriptEngine {
                 metric.validation.unwrap_or(metric.value),
             )
         });
-        self.replica
+        self.runner
             .finish_epoch(step.0, BTreeMap::from_iter(values))
     }
 
@@ -290,10 +290,9 @@ impl Engine for ScriptEngine {
         shard: ShardIndex,
         terminal: &Path,
     ) -> Result<(), EngineError> {
-        self.replica
-            .attach_debugger(shard.0, terminal.as_os_str())?;
+        self.runner.attach_debugger(shard.0, terminal.as_os_str())?;
         let result = self.step(request).map(drop);
-        let has_ended = self.replica.close_debugger()?;
+        let has_ended = self.runner.close_debugger()?;
         // If the user ended the debugging session, an error that this caused in the step is
         // ignored.
         if has_ended { Ok(()) } else { result }

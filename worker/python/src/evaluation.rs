@@ -34,7 +34,7 @@ impl ScriptEngine {
     pub(crate) fn find_metric_names(&self) -> Result<Vec<String>, EngineError> {
         let mut results = NamedValues::new();
         if self.validates_in_steps {
-            let validate = || self.replica.sample_metrics();
+            let validate = || self.runner.sample_metrics();
             results = activity::during("validating a few batches", validate)?;
         } else if let Some(batch) = self.first_validation_batch(EpochIndex(0))? {
             // Hash the training state, to check afterwards that evaluating did not change it.
@@ -45,10 +45,10 @@ impl ScriptEngine {
         // Called only as a check: it fails if the accuracy is not between 0 and 1.
         self.accuracy(&results)?;
         let reported = Vec::from_iter(results.into_iter().map(|(name, _)| name));
-        let mut names =
-            self.replica
-                .choose_metrics(reported, MAX_METRICS, MAX_METRIC_NAME_BYTES)?;
-        self.replica.check_monitors(&names)?;
+        let mut names = self
+            .runner
+            .choose_metrics(reported, MAX_METRICS, MAX_METRIC_NAME_BYTES)?;
+        self.runner.check_monitors(&names)?;
         // Put accuracy first, then loss (`false` sorts first). The other names keep their order.
         names.sort_by_key(|name| (name != ACCURACY, name != LOSS));
         self.check_metric_names(&names)
@@ -58,10 +58,10 @@ impl ScriptEngine {
 
     /// Evaluates `batch` on this worker only, without communicating with the group.
     fn evaluate_alone(&self, batch: &Batch) -> Result<NamedValues, EngineError> {
-        self.replica.begin_evaluation(0)?;
+        self.runner.begin_evaluation(0)?;
         activity::during(batch.describe(), || self.evaluate_batch(batch))?;
-        let export = self.replica.export_evaluation()?.into_tensor();
-        self.replica.merge_evaluations(vec![export])
+        let export = self.runner.export_evaluation()?.into_tensor();
+        self.runner.merge_evaluations(vec![export])
     }
 
     /// Requests all validation samples, as if the job had a single data shard.
@@ -163,7 +163,7 @@ impl ScriptEngine {
         split: Split,
         group: &Group<'_>,
     ) -> Result<EvaluationCounts, EngineError> {
-        self.replica.begin_evaluation(tag.step.0)?;
+        self.runner.begin_evaluation(tag.step.0)?;
         let (plan, mut counts) = (self.plan, Counts::default());
         let batch_count = plan
             .evaluation
@@ -197,7 +197,7 @@ impl ScriptEngine {
             samples => (samples, self.merge_results(group)?),
         };
         if samples > 0 && group.rank.0 < METRICS_WRITERS {
-            self.replica.save_metrics(tag.step.0, &results)?;
+            self.runner.save_metrics(tag.step.0, &results)?;
         }
         let custom = self.metric_names.iter().filter(|name| !is_reserved(name));
         let value = |name: &str| value_of(&results, name).unwrap_or(f64::NAN);
@@ -217,7 +217,7 @@ impl ScriptEngine {
     fn step_results(&self) -> Result<(u64, NamedValues), EngineError> {
         // Every member has rank 0's state, and loads it into a rank that it has already built.
         let shard = self.loaded_shards.first().map_or(0, |shard| shard.0);
-        Ok(match self.replica.step_metrics(shard)? {
+        Ok(match self.runner.step_metrics(shard)? {
             Some(results) => (self.dataset.test_samples, results),
             None => (0, NamedValues::new()),
         })
@@ -270,13 +270,13 @@ impl ScriptEngine {
             return Ok(());
         }
         let (shard, first_sample) = (batch.request.shard.0, batch.request.positions.start);
-        self.replica
+        self.runner
             .evaluate(&batch.source, shard, first_sample, batch.kept_samples())
     }
 
     /// Gathers every worker's partial results, which travel as i64 tensors, and merges them.
     fn merge_results(&self, group: &Group<'_>) -> Result<NamedValues, EngineError> {
-        let own = self.replica.export_evaluation()?;
+        let own = self.runner.export_evaluation()?;
         let mut exports = Vec::new();
         for bytes in &group.all_gather(own.values())? {
             let (dtype, shape) = (Dtype::I64, &[bytes.len() / size_of::<i64>()]);
@@ -287,7 +287,7 @@ impl ScriptEngine {
                 bytes,
             })?);
         }
-        self.replica.merge_evaluations(exports)
+        self.runner.merge_evaluations(exports)
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use convoy_engine::EngineError;
 
-use crate::interface::calls::Replica;
+use crate::interface::calls::Runner;
 use crate::slot::Slot;
 
 /// The default has no buckets, which suits a script with ranks.
@@ -29,8 +29,8 @@ pub(crate) struct GradientBuckets {
 
 impl GradientBuckets {
     /// Has Python divide the parameters. The buckets that started frozen are idle.
-    pub(crate) fn arrange(replica: &Replica) -> Result<Self, EngineError> {
-        let (members, idle) = replica.arrange_buckets()?;
+    pub(crate) fn arrange(runner: &Runner) -> Result<Self, EngineError> {
+        let (members, idle) = runner.arrange_buckets()?;
         Ok(Self {
             slots: members.iter().map(|_| Arc::default()).collect(),
             members,
@@ -47,23 +47,23 @@ impl GradientBuckets {
     }
 
     /// Makes the slots match Python's buckets. Call after `begin_run` has released the idle ones.
-    pub(crate) fn prepare_run(&self, replica: &Replica) -> Result<(), EngineError> {
+    pub(crate) fn prepare_run(&self, runner: &Runner) -> Result<(), EngineError> {
         for &bucket in &self.idle {
             self.slots[bucket].clear();
         }
         for bucket in 0..self.slots.len() {
             if !self.idle.contains(&bucket) {
-                self.allocate(replica, bucket)?;
+                self.allocate(runner, bucket)?;
             }
         }
         Ok(())
     }
 
     /// Makes a bucket ready to be submitted.
-    pub(crate) fn allocate(&self, replica: &Replica, bucket: usize) -> Result<(), EngineError> {
+    pub(crate) fn allocate(&self, runner: &Runner, bucket: usize) -> Result<(), EngineError> {
         let slot = &self.slots[bucket];
         if !slot.is_filled() {
-            slot.fill(Arc::new(replica.allocate_bucket(bucket)?));
+            slot.fill(Arc::new(runner.allocate_bucket(bucket)?));
         }
         Ok(())
     }

@@ -28,7 +28,7 @@ use crate::batches::Batches;
 use crate::engine::ScriptEngine;
 use crate::exchange::Slots;
 use crate::gradient_buckets::GradientBuckets;
-use crate::interface::calls::{self, Replica};
+use crate::interface::calls::{self, Runner};
 use crate::interruption;
 use crate::latest_step::LatestStep;
 use crate::raw_source::RawSource;
@@ -59,7 +59,7 @@ impl EngineLoader for ScriptLoader {
         let processes = data_threads(spec, self.on_gpu);
         let engine = ScriptEngine::load(Arc::clone(spec), files, self.on_gpu, processes)?;
         interruption::install_handler().map_err(EngineError::fatal)?;
-        engine.replica.enforce_refusals()?;
+        engine.runner.enforce_refusals()?;
         engine.warn_of_default_ranking()?;
         // The script's file name, as an iterator of at most one item.
         let script = spec
@@ -109,7 +109,7 @@ impl EngineLoader for ScriptLoader {
 
 /// A script that is imported, and its data.
 struct OpenedScript {
-    replica: Arc<Replica>,
+    runner: Arc<Runner>,
     dataset: Fingerprint,
     plan: JobPlan,
     batches: Box<dyn Batches>,
@@ -133,7 +133,7 @@ impl ScriptEngine {
                 processes,
             ),
         };
-        let replica = opened.replica;
+        let runner = opened.runner;
         let plan = opened.plan;
         let size_hint = shard_sizes::hint(&spec, &plan.samples.pass);
         let steps = plan.samples.total_steps();
@@ -141,32 +141,32 @@ impl ScriptEngine {
         let last_shards =
             (0..pass.data_shards()).map(|shard| pass.shard(pass.steps() - 1, ShardIndex(shard)));
         let last_shard_sizes = last_shards.map(|positions| positions.end - positions.start);
-        replica.set_pass(pass.steps(), last_shard_sizes.collect())?;
-        let sums = replica.build(plan.samples.steps_per_epoch(), steps, processes, size_hint)?;
-        let sizes = replica.trained_sizes()?;
+        runner.set_pass(pass.steps(), last_shard_sizes.collect())?;
+        let sums = runner.build(plan.samples.steps_per_epoch(), steps, processes, size_hint)?;
+        let sizes = runner.trained_sizes()?;
         // `makes_update` means that Convoy updates the weights. With ranks, the Python side scales
         // and clips gradients and skips steps by itself.
-        let makes_update = !replica.has_ranks()?;
+        let makes_update = !runner.has_ranks()?;
         let scaled_parameters = if makes_update { sizes.len() } else { 0 };
         let mut flags: Vec<u8> = Vec::new();
         let mut buckets = GradientBuckets::default();
         if makes_update {
-            flags = replica.current_flags()?;
+            flags = runner.current_flags()?;
             // A trial trains without joining a group, which would arrange them again.
-            buckets = GradientBuckets::arrange(&replica)?;
+            buckets = GradientBuckets::arrange(&runner)?;
         }
         let loss_scale = LossScale::new(makes_update && spec.training.precision == Precision::F16);
         let mut engine = Self {
             flag_count: flags.len(),
-            checks: calls::create_checks(&replica)?,
+            checks: calls::create_checks(&runner)?,
             logged_names: LoggedNames::new(spec.data_shards()),
             has_dropped_values: false,
-            validates_in_steps: replica.step_validation_samples()? > 0,
+            validates_in_steps: runner.step_validation_samples()? > 0,
             spec,
             on_gpu,
             has_ranks: !makes_update,
             plan,
-            replica,
+            runner,
             dataset: opened.dataset,
             batches: opened.batches,
             check_batches: None,
@@ -192,7 +192,7 @@ impl ScriptEngine {
     /// The error that a worker would get for the features that `python.accept` lacks. The script
     /// check calls this at its end.
     pub(crate) fn refusal(&self) -> Result<Option<Diagnostic>, EngineError> {
-        let json = self.replica.refusal()?;
+        let json = self.runner.refusal()?;
         let parsed = json.map(|json| serde_json::from_str(&json));
         parsed.transpose().map_err(EngineError::fatal)
     }
@@ -209,14 +209,14 @@ fn prepare_process(spec: &JobSpec, on_gpu: bool) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// Imports the script, and returns its Python replica. `classes` is the number of label classes,
+/// Imports the script, and returns its Python runner. `classes` is the number of label classes,
 /// which is known only if Convoy's readers supply images.
 fn import_script(
     spec: &JobSpec,
     on_gpu: bool,
     classes: Option<u32>,
     raw: Option<&RawData>,
-) -> Result<Arc<Replica>, EngineError> {
+) -> Result<Arc<Runner>, EngineError> {
     let json = spec.to_json().map_err(EngineError::fatal)?;
     // The check of a script reads only some shards, but derives keys of the spec from these sizes.
     let raw_samples = raw.map(|raw| {
@@ -224,7 +224,7 @@ fn import_script(
         (sources, raw.estimated_samples(Split::Test))
     });
     let (has_ranks, shards) = (spec.has_ranks(), spec.data_shards());
-    let replica = calls::import_script(
+    let runner = calls::import_script(
         json,
         has_ranks,
         on_gpu,
@@ -233,13 +233,13 @@ fn import_script(
         raw_samples,
         spec.plans_all_draws(),
     )?;
-    Ok(Arc::new(replica))
+    Ok(Arc::new(runner))
 }
 
-fn select_used_columns(data: &RawData, replica: &Replica) -> Result<(), EngineError> {
+fn select_used_columns(data: &RawData, runner: &Runner) -> Result<(), EngineError> {
     for split in [Split::Train, Split::Test, Split::Validation] {
         data.select_columns(split, |source| {
-            replica.used_columns(source, split == Split::Train)
+            runner.used_columns(source, split == Split::Train)
         })?;
     }
     Ok(())
@@ -256,11 +256,11 @@ fn open_with_loaders(
     let raw = spec.raw_data().map(open).transpose();
     let raw = raw.map_err(EngineError::fatal)?;
     let raw_dataset = raw.as_ref().map(RawData::fingerprint);
-    let replica = import_script(spec, on_gpu, None, raw.as_ref())?;
+    let runner = import_script(spec, on_gpu, None, raw.as_ref())?;
     if let Some(data) = &raw {
-        select_used_columns(data, &replica)?;
+        select_used_columns(data, &runner)?;
     }
-    let [train_samples, test_samples] = replica.sample_counts()?;
+    let [train_samples, test_samples] = runner.sample_counts()?;
     // A script's datasets have no file index to hash. Instead, the startup check hashes the content
     // of a batch.
     let mut dataset = raw_dataset.unwrap_or(Fingerprint {
@@ -287,13 +287,13 @@ fn open_with_loaders(
         plan.streamed_fork_sum = Some(sum.map_err(EngineError::fatal)?);
     }
     // The plan has no batches for a validation that runs inside a step.
-    dataset.test_samples = dataset.test_samples.max(replica.step_validation_samples()?);
+    dataset.test_samples = dataset.test_samples.max(runner.step_validation_samples()?);
     let source = |data| {
-        let (replica, spec) = (Arc::clone(&replica), Arc::clone(spec));
-        RawSource::new(replica, spec, plan, data, processes)
+        let (runner, spec) = (Arc::clone(&runner), Arc::clone(spec));
+        RawSource::new(runner, spec, plan, data, processes)
     };
     let batches = ScriptBatches::new(
-        Arc::clone(&replica),
+        Arc::clone(&runner),
         spec,
         plan,
         dataset.train_samples,
@@ -301,7 +301,7 @@ fn open_with_loaders(
         raw.map(source),
     );
     Ok(OpenedScript {
-        replica,
+        runner,
         dataset,
         plan,
         batches: Box::new(batches),
@@ -317,12 +317,12 @@ fn open_with_readers(
     let open = || Readers::open(spec, files, task.as_ref(), on_gpu);
     let readers = activity::during(OPENING_DATA, open)?;
     let plan = readers.plan(spec)?;
-    let replica = import_script(spec, on_gpu, Some(readers.splits.train.classes()), None)?;
+    let runner = import_script(spec, on_gpu, Some(readers.splits.train.classes()), None)?;
     let probes = ProbesAhead::new(plan, spec.recompute_every_steps());
     Ok(OpenedScript {
-        replica: Arc::clone(&replica),
+        runner: Arc::clone(&runner),
         dataset: readers.fingerprint.clone(),
         plan,
-        batches: Box::new(ReaderBatches::new(replica, readers, plan, probes)),
+        batches: Box::new(ReaderBatches::new(runner, readers, plan, probes)),
     })
 }

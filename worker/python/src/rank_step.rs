@@ -1,6 +1,6 @@
 //! The training step of a script *with ranks*: one that uses `torch.distributed`. Each data shard
-//! (part of a batch) acts as a rank with its own model replica, and the script makes its own
-//! updates; see `convoy_worker.ranks.replica`.
+//! (part of a batch) acts as a rank with its own model, and the script makes its own
+//! updates; see `convoy_worker.ranks.runner`.
 //!
 //! **Invariant:** the *snapshot*, this worker's copy of the state after the last complete step,
 //! changes only after all reductions of the step are complete.
@@ -42,7 +42,7 @@ impl ScriptEngine {
         // A failure before `conclude` leaves the snapshot unchanged, and needs no undoing.
         self.latest.is_rolled_back = true;
         // Build the ranks before the stopwatch starts, so that this does not count as a slow step.
-        let prepare = || self.replica.own_ranks(&ranks);
+        let prepare = || self.runner.own_ranks(&ranks);
         activity::during("preparing its ranks", prepare)?;
         let mut stopwatch = Stopwatch::start();
         let link = Link::new(Arc::clone(&self.reducer), request.tag);
@@ -61,7 +61,7 @@ impl ScriptEngine {
                 // Ignore any error here, since the original one is more informative.
                 let _ = exchange.finish();
                 self.batches.put_back(batches);
-                return self.replica.roll_back().and(Err(error));
+                return self.runner.roll_back().and(Err(error));
             }
             result => result?,
         };
@@ -113,11 +113,11 @@ impl ScriptEngine {
         let traces_rank_zero = self.pending.compares_step;
         let descriptions = Vec::from_iter(batches.iter().map(Batch::describe));
         let train = || {
-            self.replica
+            self.runner
                 .train(step, shards, is_shadow, traces_rank_zero, exchange.clone())
         };
         activity::during(descriptions.join(", and "), train).map_err(|error| {
-            let shard = self.replica.last_failed_shard().unwrap_or(None);
+            let shard = self.runner.last_failed_shard().unwrap_or(None);
             let mut batches = batches.iter();
             let batch = batches.find(|batch| Some(batch.request.shard.0) == shard);
             failure::in_step(error, request.tag.step, batch)
@@ -162,9 +162,9 @@ impl ScriptEngine {
         outcome: &StepOutcome,
     ) -> Result<(), EngineError> {
         if outcome.skipped {
-            self.replica.skip()?;
+            self.runner.skip()?;
         } else {
-            self.replica.commit()?;
+            self.runner.commit()?;
             self.state.updates += 1;
             let steps = request.tag.step.next();
             // A job that ends here anyway is not stopped, so that a fork can continue it.

@@ -19,14 +19,14 @@ use convoy_engine::{EngineError, JobPlan};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::batches::{Batch, ended_early, is_next_ready, wait_for_batch};
-use crate::interface::calls::{RawFields, RawParts, Replica};
+use crate::interface::calls::{RawFields, RawParts, Runner};
 use crate::interface::records::Image;
 
 /// A thread only copies bytes, so one is enough for this many loader processes.
 const PROCESSES_PER_THREAD: usize = 4;
 
 pub(crate) struct RawSource {
-    pub(crate) replica: Arc<Replica>,
+    pub(crate) runner: Arc<Runner>,
     pub(crate) spec: Arc<JobSpec>,
     pub(crate) plan: JobPlan,
     data: RawData,
@@ -47,14 +47,14 @@ pub(crate) struct RawFile {
 
 impl RawSource {
     pub(crate) fn new(
-        replica: Arc<Replica>,
+        runner: Arc<Runner>,
         spec: Arc<JobSpec>,
         plan: JobPlan,
         data: RawData,
         loader_processes: usize,
     ) -> Self {
         Self {
-            replica,
+            runner,
             spec,
             plan,
             has_test_split: data.fingerprint().test_samples > 0,
@@ -142,7 +142,7 @@ impl RawSource {
         let (file, fields) = to_parts(raw.written)?;
         let indexes = Vec::from_iter(fields.iter().map(|(index, ..)| *index));
         let source =
-            self.replica
+            self.runner
                 .request_decoding(is_training, request.epoch.0, (file, fields), size)?;
         Ok(Batch {
             request,
@@ -167,7 +167,7 @@ impl RawSource {
             return Ok((name, None));
         }
         let parts = to_parts(write_samples(vec![sample]))?;
-        Ok((name, self.replica.draw_raw_sample(parts)?))
+        Ok((name, self.runner.draw_raw_sample(parts)?))
     }
 }
 

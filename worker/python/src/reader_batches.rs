@@ -13,11 +13,11 @@ use convoy_replay::inspection::{InspectedSample, SampleDescription};
 use pyo3::prelude::*;
 
 use crate::batches::{Batch, Batches, ended_early, is_next_ready, wait_for_batch};
-use crate::interface::calls::{self, Replica};
+use crate::interface::calls::{self, Runner};
 use crate::tensor::TensorMemory;
 
 pub(crate) struct ReaderBatches {
-    replica: Arc<Replica>,
+    runner: Arc<Runner>,
     readers: Readers,
     plan: JobPlan,
     pipeline: Option<Pipeline>,
@@ -34,13 +34,13 @@ pub(crate) struct ReaderBatch(Arc<convoy_data::Batch>);
 
 impl ReaderBatches {
     pub(crate) fn new(
-        replica: Arc<Replica>,
+        runner: Arc<Runner>,
         readers: Readers,
         plan: JobPlan,
         probes: ProbesAhead<Pipeline>,
     ) -> Self {
         Self {
-            replica,
+            runner,
             readers,
             plan,
             pipeline: None,
@@ -118,7 +118,7 @@ impl Batches for ReaderBatches {
     fn read_ahead(&mut self, count: usize) -> Result<(), EngineError> {
         while self.ahead.len() < count && self.pipeline.as_ref().is_some_and(is_next_ready) {
             let next = self.take_next()?;
-            self.replica.start_reading(&next.source)?;
+            self.runner.start_reading(&next.source)?;
             self.ahead.push_back(next);
         }
         Ok(())

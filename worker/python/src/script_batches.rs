@@ -15,7 +15,7 @@ use convoy_engine::{BATCHES_AHEAD_PER_SHARD, EngineError, JobPlan, ProbesAhead};
 use convoy_replay::inspection::SampleDescription;
 
 use crate::batches::{Batch, Batches, ended_early, wait_for_batch};
-use crate::interface::calls::{self, BatchSource, Replica};
+use crate::interface::calls::{self, BatchSource, Runner};
 use crate::interface::records::Image;
 use crate::raw_source::{RawFile, RawSource};
 
@@ -38,7 +38,7 @@ enum Probe {
 }
 
 pub(crate) struct ScriptBatches {
-    replica: Arc<Replica>,
+    runner: Arc<Runner>,
     plan: JobPlan,
     seed: u64,
     /// The size of the training set to shuffle; `None` if the script's sampler chooses the order.
@@ -60,7 +60,7 @@ pub(crate) struct ScriptBatches {
 
 impl ScriptBatches {
     pub(crate) fn new(
-        replica: Arc<Replica>,
+        runner: Arc<Runner>,
         spec: &JobSpec,
         plan: JobPlan,
         train_samples: u64,
@@ -73,7 +73,7 @@ impl ScriptBatches {
             probes = probes.except_for_checkpoints();
         }
         Self {
-            replica,
+            runner,
             plan,
             seed: spec.training.seed,
             shuffled_samples: (!spec.has_sampler()).then_some(train_samples),
@@ -201,11 +201,11 @@ impl ScriptBatches {
             }
             None => {
                 let (epoch, samples) = (request.epoch.0, request.samples());
-                return self.replica.request_draws(epoch, positions.start, samples);
+                return self.runner.request_draws(epoch, positions.start, samples);
             }
         };
         let source = self
-            .replica
+            .runner
             .request_batch(is_training, request.epoch.0, &indexes)?;
         Ok((source, indexes))
     }
@@ -268,14 +268,14 @@ impl Batches for ScriptBatches {
             return Ok(());
         }
         for batch in self.ahead.iter().take(count) {
-            self.replica.start_reading(&batch.source)?;
+            self.runner.start_reading(&batch.source)?;
         }
         Ok(())
     }
 
     fn time_per_batch(&self) -> Duration {
         // The time only informs the search for slow workers, so an error must not fail the step.
-        let nanoseconds = self.replica.nanoseconds_per_batch().unwrap_or(0);
+        let nanoseconds = self.runner.nanoseconds_per_batch().unwrap_or(0);
         let reading = self.raw.as_ref().map(RawSource::time_per_batch);
         Duration::from_nanos(nanoseconds).max(reading.unwrap_or_default())
     }
@@ -310,7 +310,7 @@ impl Batches for ScriptBatches {
     ) -> Result<SampleDescription, EngineError> {
         let (file, image) = match &self.raw {
             Some(raw) => raw.describe_sample(index, with_picture)?,
-            None => self.replica.describe_sample(index, with_picture)?,
+            None => self.runner.describe_sample(index, with_picture)?,
         };
         let picture = image.and_then(Image::into_picture);
         Ok(SampleDescription {
@@ -321,7 +321,7 @@ impl Batches for ScriptBatches {
     }
 
     fn class_names(&self) -> Result<Vec<String>, EngineError> {
-        self.replica.class_names()
+        self.runner.class_names()
     }
 
     fn put_back(&mut self, batches: Vec<Batch>) {

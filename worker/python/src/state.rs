@@ -116,17 +116,17 @@ impl EngineState {
 impl ScriptEngine {
     /// Returns the current training state as a Python dict of tensors, without copying the weights.
     pub(crate) fn state_tensors(&self) -> Result<Tensors, EngineError> {
-        self.replica.state_tensors(self.state.to_json()?)
+        self.runner.state_tensors(self.state.to_json()?)
     }
 
     /// Hashes the tensors in a Python dict, ignoring their names.
     pub(crate) fn digest_of_tensors(&self, tensors: &Tensors) -> Result<StateDigest, EngineError> {
-        let digits = self.replica.digest_state(tensors)?;
+        let digits = self.runner.digest_state(tensors)?;
         Ok(digest_of_text(&digits))
     }
 
     fn load_tensors(&mut self, tensors: &Tensors, is_fork: bool) -> Result<(), EngineError> {
-        let json = self.replica.load_state(tensors, is_fork)?;
+        let json = self.runner.load_state(tensors, is_fork)?;
         self.state.load_json(&json)
     }
 
@@ -134,7 +134,7 @@ impl ScriptEngine {
     /// allocate a buffer: a new optimizer has no state tensors yet from which to infer the size.
     pub(crate) fn send_packed(&self, copy: &mut CopyBuffers<'_>) -> Result<(), EngineError> {
         let tensors = self.state_tensors()?;
-        let handover = calls::create_handover(&self.replica)?;
+        let handover = calls::create_handover(&self.runner)?;
         let words = handover.count_words(&tensors)?;
         copy(&[Arc::new(HostBuffer::new(vec![words]))])?;
         copy_each(&handover.outgoing(&tensors)?, copy)
@@ -150,7 +150,7 @@ impl ScriptEngine {
         let length = Arc::new(HostBuffer::new(vec![0_i64]));
         copy(&[Arc::clone(&length) as _])?;
         let words = length.values()[0];
-        let handover = calls::create_handover(&self.replica)?;
+        let handover = calls::create_handover(&self.runner)?;
         let packed = handover.allocate(words)?;
         copy_each(&handover.incoming(&packed)?, copy)?;
         // Unpacking fails if the header was corrupted in transit, so report a worker error rather
@@ -189,7 +189,7 @@ impl ScriptEngine {
         world: u32,
         copy: &mut SliceCopy,
     ) -> Result<(), EngineError> {
-        self.replica.check_weights(step.0)?;
+        self.runner.check_weights(step.0)?;
         let probe = self.checkpoint_probe(step)?;
         let tensors = self.state_tensors()?;
         if let Some(probe) = probe {

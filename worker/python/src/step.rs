@@ -49,14 +49,14 @@ impl ScriptEngine {
                 Ok(None) => {}
                 Err(error) if error.is_group_failure() => {
                     self.batches.put_back(step.batches);
-                    return self.replica.roll_back().and(Err(error));
+                    return self.runner.roll_back().and(Err(error));
                 }
                 Err(error) => return Err(error),
             }
         };
         self.apply(request, &outcome)?;
         if request.records_samples {
-            let results = self.replica.read_sample_results()?;
+            let results = self.runner.read_sample_results()?;
             let outputs = results.into_iter().zip(with_weight(&step.batches));
             self.latest.outputs = outputs
                 .map(|(own, batch)| own.into_outputs(batch))
@@ -89,9 +89,9 @@ impl ScriptEngine {
             )
         };
         let factors = Vec::from_iter(exponents.iter().copied().map(power_of_two));
-        self.replica
+        self.runner
             .begin_run(factors, scales.limit(), self.buckets.idle())?;
-        self.buckets.prepare_run(&self.replica)?;
+        self.buckets.prepare_run(&self.runner)?;
 
         let link = Link::new(Arc::clone(&self.reducer), step.request.tag);
         let counts = match interruptible(|| self.compute_shards(step, &link)) {
@@ -104,7 +104,7 @@ impl ScriptEngine {
                 return link.finish().map_err(Into::into).and(Err(error));
             }
             Err(error) => {
-                self.latest.is_rolled_back = self.replica.roll_back().is_ok();
+                self.latest.is_rolled_back = self.runner.roll_back().is_ok();
                 return Err(error);
             }
         };
@@ -149,7 +149,7 @@ impl ScriptEngine {
             losses,
             are_buffers_finite,
             logged,
-        } = self.replica.read_results()?;
+        } = self.runner.read_results()?;
         step.stopwatch.lap(|times| &mut times.backward);
         self.set_measured(&magnitudes, request)?;
         link.submit(self.measured_index())?;
@@ -180,7 +180,7 @@ impl ScriptEngine {
         link.finish()?;
         let resumed = self.buckets.resumed(&self.measured.values());
         for bucket in resumed {
-            self.buckets.allocate(&self.replica, bucket)?;
+            self.buckets.allocate(&self.runner, bucket)?;
             link.submit(bucket)?;
         }
         Ok(())
@@ -197,7 +197,7 @@ impl ScriptEngine {
             self.compute_shard(step, 0, link)?;
             step.batches.clear();
         }
-        self.replica.contribute_zeros(link.clone())
+        self.runner.contribute_zeros(link.clone())
     }
 
     /// Fills the `measured` buffer with the gradient magnitudes and the model's flags. A spare
@@ -209,7 +209,7 @@ impl ScriptEngine {
         if request.shards == 0 {
             flags.fill(0);
         } else if !flags.is_empty() {
-            let own = self.replica.current_flags()?.into_iter().map(i32::from);
+            let own = self.runner.current_flags()?.into_iter().map(i32::from);
             flags.copy_from_slice(&Vec::from_iter(own));
         }
         Ok(())
@@ -222,11 +222,11 @@ impl ScriptEngine {
         link: &Link,
     ) -> Result<(), EngineError> {
         let (batch, number) = (&step.batches[index], step.request.tag.step);
-        let inputs = self.replica.fetch(&batch.source)?;
+        let inputs = self.runner.fetch(&batch.source)?;
         step.stopwatch.lap(|times| &mut times.data);
         self.reducer.check()?;
         let loss =
-            self.replica
+            self.runner
                 .forward(inputs, number.0, batch.request.shard.0, batch.indexes.len())?;
         step.stopwatch.lap(|times| &mut times.forward);
         self.reducer.check()?;
@@ -239,7 +239,7 @@ impl ScriptEngine {
                 .checks
                 .backward_with_digests(loss, share, loss_scale, link, is_last)?;
         } else {
-            self.replica
+            self.runner
                 .backward(loss, share, loss_scale, link, is_last)?;
         }
         step.stopwatch.lap(|times| &mut times.backward);
@@ -252,14 +252,14 @@ impl ScriptEngine {
         let (values, state) = (self.measured.values(), &mut self.state);
         let (measured, flags) = values.split_at(state.magnitudes.len());
         if request.shards == 0 {
-            self.replica.set_flags(flags)?;
+            self.runner.set_flags(flags)?;
         }
         let loss_scale = outcome.scale.factor();
         // A negative magnitude means that no worker had a gradient for the parameter.
         let has_gradient =
             (!outcome.skipped).then(|| Vec::from_iter(measured.iter().map(|bits| *bits >= 0)));
         self.latest.learning_rate =
-            self.replica
+            self.runner
                 .apply(request.tag.step.0, has_gradient, loss_scale, kept_share)?;
         if !outcome.skipped {
             update_magnitudes(&mut state.magnitudes, measured, loss_scale as f32);

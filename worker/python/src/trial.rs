@@ -202,7 +202,7 @@ fn try_steps(
         // A script may set attributes in the first step of an epoch, so check the one after it.
         engine.check_drift(StepIndex((second.0 + 2).min(timeline.total_steps())))?;
     }
-    engine.replica.begin_evaluation(second.next().0)?;
+    engine.runner.begin_evaluation(second.next().0)?;
     engine.report(second.next())?;
     let (parameters, notes, warnings) = trial.report()?;
     let warnings = parse_warnings(&warnings, is_finite)?;
@@ -218,7 +218,7 @@ fn try_steps(
         weight_bytes,
         train_samples: engine.dataset.train_samples,
         validation_samples: engine.dataset.test_samples,
-        has_uncounted_validation: engine.replica.has_uncounted_validation()?,
+        has_uncounted_validation: engine.runner.has_uncounted_validation()?,
         trained_values: engine.trained_values,
         parameters: serde_json::from_str(&parameters)?,
         metrics: engine.metric_names,

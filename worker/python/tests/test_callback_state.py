@@ -467,7 +467,7 @@ def setup(device):
 
 def fork_of(project, monkeypatch, **changes):
     def load_as_fork(worker, packed):
-        worker.replica.load_state(unpack(torch.from_numpy(packed)), True)
+        worker.runner.load_state(unpack(torch.from_numpy(packed)), True)
 
     monkeypatch.setattr(Worker, "load", load_as_fork)
     packed = Group(project).train(3).workers[0].call("save")

@@ -116,31 +116,31 @@ def test_data_of_the_spec_needs_evaluate_instead_of_a_validation_step(project):
 
 
 def test_long_job_that_ends_within_an_interval_validates_at_its_end(project):
-    replica = load(write(project))
-    replica.set_pass(3, [4] * 4)
-    replica.build(3, 2, 0, None)
-    replica.train_without_peers()
+    runner = load(write(project))
+    runner.set_pass(3, [4] * 4)
+    runner.build(3, 2, 0, None)
+    runner.train_without_peers()
     batches = [[torch.randn(4, 4), torch.tensor([0, 1, 0, 1])]]
     for step in range(2):
-        replica.own_ranks([0])
-        replica.train(step, [(0, lambda: batches, 4)], False, False, None)
-        replica.commit()
-    assert dict(replica.step_metrics(0))["seen"] == 7
+        runner.own_ranks([0])
+        runner.train(step, [(0, lambda: batches, 4)], False, False, None)
+        runner.commit()
+    assert dict(runner.step_metrics(0))["seen"] == 7
 
 
 def test_long_batches_from_the_data_of_the_spec_reach_the_module(project):
     write(project, "def evaluate(model, batch): return {'size': len(model(batch[0]))}")
-    replica = load(project, classes=2)
-    replica.set_pass(3, [4] * 4)
-    replica.build(3, 12, 0, None)
-    replica.train_without_peers()
+    runner = load(project, classes=2)
+    runner.set_pass(3, [4] * 4)
+    runner.build(3, 12, 0, None)
+    runner.train_without_peers()
     batch = [torch.randn(4, 4), torch.tensor([0, 1, 0, 1])]
     for step in range(4):
-        replica.own_ranks([0])
-        replica.train(step, [(0, lambda: batch, 4)], False, False, None)
-        replica.commit()
-    trainer = replica.ranks.get(0).state.root["driver"].trainer
+        runner.own_ranks([0])
+        runner.train(step, [(0, lambda: batch, 4)], False, False, None)
+        runner.commit()
+    trainer = runner.ranks.get(0).state.root["driver"].trainer
     assert (trainer.current_epoch, trainer.global_step) == (1, 4)
-    replica.begin_evaluation(4)
-    replica.evaluate(lambda: batch, 0, 0, 4)
-    assert replica.merge_evaluations([replica.export_evaluation()]) == [("size", 4)]
+    runner.begin_evaluation(4)
+    runner.evaluate(lambda: batch, 0, 0, 4)
+    assert runner.merge_evaluations([runner.export_evaluation()]) == [("size", 4)]

@@ -25,8 +25,8 @@ def diagnostic_of(project):
     """The diagnostic for importing the script and calling its `fail`, which must raise."""
     project.spec["python"]["script"] = str(Path("train.py").absolute())
     try:
-        replica = interface.import_script(json.dumps(project.spec), False, False, None, 4)
-        replica.script.module.fail()
+        runner = interface.import_script(json.dumps(project.spec), False, False, None, 4)
+        runner.script.module.fail()
     except BaseException as error:  # noqa: BLE001 - the result describes it
         return json.loads(classify(error).diagnostic_json())
     raise AssertionError("the script did not fail")

@@ -65,7 +65,7 @@ def take_lines(name):
 @pytest.fixture(autouse=True)
 def _loading_as_fork(monkeypatch):
     def load_as_fork(worker, packed):
-        worker.replica.load_state(unpack(torch.from_numpy(packed)), True)
+        worker.runner.load_state(unpack(torch.from_numpy(packed)), True)
 
     monkeypatch.setattr(Worker, "load_as_fork", load_as_fork, raising=False)
 

@@ -87,14 +87,14 @@ def test_native_library_that_misses_a_temporary_folder_gets_a_hint(project, tran
 
 def test_checks_of_a_worker_leave_the_files_of_the_real_steps(project, transformers):
     worker = Worker(keeping_the_best(project).spec, None)
-    worker.replica.train_without_peers()
-    checks = interface.create_checks(worker.replica)
+    worker.runner.train_without_peers()
+    checks = interface.create_checks(worker.runner)
     for step in range(3):
         worker.train(step, [0], 0)
     trained = contents()
     assert trained["run/history"] == b"step\n3\n"
     checks.check_drift(worker.batch(2, 0), 2, None)
-    worker.replica.sample_metrics()
+    worker.runner.sample_metrics()
     assert contents() == trained
 
 

@@ -41,7 +41,7 @@ class Imitation(Training):
     """Also saves the state before each step, as a pause would."""
 
     def train_model(self, step, batch):
-        write_tensors(self.folder / f"paused-{step}", self.replica.state_tensors(""))
+        write_tensors(self.folder / f"paused-{step}", self.runner.state_tensors(""))
         return super().train_model(step, batch)
 
 
@@ -58,8 +58,8 @@ def imitated_job(project, code=""):
     spec["python"].update(main=False, form="loss", load_best=False)
 
     def train():
-        replica = interface.import_script(json.dumps(spec), False, False, None, 1)
-        Imitation(replica, job.data, ()).run()
+        runner = interface.import_script(json.dumps(spec), False, False, None, 1)
+        Imitation(runner, job.data, ()).run()
 
     succeed_in("worker", train)
     Path("train.py").write_text(source)
@@ -76,23 +76,23 @@ def continue_job(job, file, steps, is_fork=False):
     """Replaces the checkpoints after `steps`. Returns the validation losses by step."""
 
     def train():
-        replica = job.import_script()
-        training = Training(replica, job.data, ())
-        replica.set_pass(STEPS_PER_EPOCH, [training.size])
-        replica.build(STEPS_PER_EPOCH, STEPS, 0, None)
-        replica.has_peers = False
-        replica.load_state(read_tensors(job.data / file), is_fork)
-        replica.own_ranks([0])
+        runner = job.import_script()
+        training = Training(runner, job.data, ())
+        runner.set_pass(STEPS_PER_EPOCH, [training.size])
+        runner.build(STEPS_PER_EPOCH, STEPS, 0, None)
+        runner.has_peers = False
+        runner.load_state(read_tensors(job.data / file), is_fork)
+        runner.own_ranks([0])
         losses = {}
         for step in range(steps, STEPS + 1):
             if step > steps:
                 passes, index = divmod(step - 1, STEPS_PER_EPOCH)
                 indexes = training.indexes(index * training.size)
-                training.train_rank(step - 1, replica.request_batch(True, passes, indexes))
+                training.train_rank(step - 1, runner.request_batch(True, passes, indexes))
             if step % STEPS_PER_EPOCH == 0:
-                losses[step] = dict(replica.step_metrics(0))["loss"]
+                losses[step] = dict(runner.step_metrics(0))["loss"]
             if step in losses and step > steps:
-                write_tensors(job.data / str(step), replica.state_tensors(""))
+                write_tensors(job.data / str(step), runner.state_tensors(""))
         (job.data / "losses").write_text(json.dumps(list(losses.items())))
 
     succeed_in("worker", train)

@@ -258,7 +258,7 @@ def test_job_continues_from_a_checkpoint_of_the_trainer(project):
 def test_checkpoint_from_within_an_epoch_is_refused_for_a_sampler_and_evaluations(project):
     run_trainer(write(project, save_strategy="steps", save_steps=4))
     write(project, resume_from_checkpoint="data/out/checkpoint-4").set(python={"sampler": True})
-    refusals = Worker(project.spec, None).replica.script.refusals.found
+    refusals = Worker(project.spec, None).runner.script.refusals.found
     assert_contains(" ".join(refusals["resume_from_checkpoint"]), "sampler", "two evaluations")
 
 
@@ -419,14 +419,14 @@ options.update(kind=Generating, compute_metrics=describe)
 
 
 def test_ranks_have_their_own_models_and_share_a_dataset_that_is_a_list(project):
-    ranks = Worker(write(project).spec, None).replica.ranks
+    ranks = Worker(write(project).spec, None).runner.ranks
     first, second = (ranks.get(index).state.root["loop"].trainer for index in range(2))
     assert first.model is not second.model
     assert first.train_dataset is second.train_dataset
 
 
 def test_start_of_a_worker_sends_no_evaluation_to_the_callbacks(project):
-    metrics = dict(Worker(write(project).spec, None).replica.sample_metrics())
+    metrics = dict(Worker(write(project).spec, None).runner.sample_metrics())
     assert set(metrics) == {"loss", "accuracy", "by_position"}
     assert {event[0] for event in take_events()} == {"on_train_begin"}
 
@@ -440,7 +440,7 @@ COPIED_KEYS = {
 
 def test_keys_that_were_copied_from_the_trainer_are_not_refused(project):
     write(project, STOPPER, fp16=True, metric_for_best_model="loss")
-    assert not Worker(project.set(**COPIED_KEYS).spec, None).replica.refusal()
+    assert not Worker(project.set(**COPIED_KEYS).spec, None).runner.refusal()
 
 
 def test_clipping_that_the_spec_repeats_is_applied_once(project):
@@ -458,7 +458,7 @@ def test_clipping_and_patience_of_the_spec_replace_those_of_the_trainer(project)
 
 
 def test_trainer_that_never_evaluates_has_no_validation(project):
-    assert Worker(write(project, eval_strategy="no").spec, None).replica.script.step_metrics is None
+    assert Worker(write(project, eval_strategy="no").spec, None).runner.script.step_metrics is None
 
 
 def test_features_that_cannot_run_are_refused_by_name(project):
@@ -486,7 +486,7 @@ def test_optimizer_with_a_weight_outside_the_model_gets_a_cure_that_works(projec
 
 
 def refused_features(project):
-    found = Worker(project.spec, None).replica.script.refusals.found
+    found = Worker(project.spec, None).runner.script.refusals.found
     return [name for name in found if "." not in name]
 
 

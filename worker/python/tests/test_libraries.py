@@ -158,7 +158,7 @@ def setup():
 
 def test_fork_gives_its_learning_rate_to_a_prepared_scheduler(project, accelerate, monkeypatch):
     def load_as_fork(worker, packed):
-        worker.replica.load_state(unpack(torch.from_numpy(packed)), True)
+        worker.runner.load_state(unpack(torch.from_numpy(packed)), True)
 
     monkeypatch.setattr(Worker, "load", load_as_fork)
     code = "def step(state, batch, progress):\n    state['decay'].step()\n"

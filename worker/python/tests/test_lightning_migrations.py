@@ -49,7 +49,7 @@ class Imitation(Training):
     """Also saves the state before each step, as a pause would."""
 
     def train_model(self, step, batch):
-        write_tensors(self.folder / f"paused-{step}", self.replica.state_tensors(""))
+        write_tensors(self.folder / f"paused-{step}", self.runner.state_tensors(""))
         return super().train_model(step, batch)
 
 
@@ -63,8 +63,8 @@ def imitated_job(project, code=""):
     spec["python"].update(main=False, form="loss")
 
     def train():
-        replica = interface.import_script(json.dumps(spec), False, False, None, 1)
-        Imitation(replica, job.data, ()).run()
+        runner = interface.import_script(json.dumps(spec), False, False, None, 1)
+        Imitation(runner, job.data, ()).run()
 
     succeed_in("worker", train)
     Path("train.py").write_text(source)
@@ -80,19 +80,19 @@ def continue_job(job, file, steps, is_fork=False):
     """Replaces the checkpoints after `steps`. Returns the validation losses of its evaluations."""
 
     def train():
-        replica = job.import_script()
-        training = Training(replica, job.data, ())
-        replica.set_pass(STEPS_PER_EPOCH, [training.size])
-        replica.build(STEPS_PER_EPOCH, STEPS, 0, None)
-        replica.has_peers = False
-        replica.load_state(read_tensors(job.data / file), is_fork)
-        evaluations = [replica.step_metrics(0)]
+        runner = job.import_script()
+        training = Training(runner, job.data, ())
+        runner.set_pass(STEPS_PER_EPOCH, [training.size])
+        runner.build(STEPS_PER_EPOCH, STEPS, 0, None)
+        runner.has_peers = False
+        runner.load_state(read_tensors(job.data / file), is_fork)
+        evaluations = [runner.step_metrics(0)]
         for step in range(steps, STEPS):
             passes, index = divmod(step, STEPS_PER_EPOCH)
             indexes = training.indexes(index * training.size)
-            training.train_rank(step, replica.request_batch(True, passes, indexes))
-            evaluations.append(replica.step_metrics(0))
-            write_tensors(job.data / str(step + 1), replica.state_tensors(""))
+            training.train_rank(step, runner.request_batch(True, passes, indexes))
+            evaluations.append(runner.step_metrics(0))
+            write_tensors(job.data / str(step + 1), runner.state_tensors(""))
         losses = [dict(metrics)["loss"] for metrics in evaluations if metrics]
         (job.data / "losses").write_text(json.dumps(losses))
 

@@ -97,8 +97,8 @@ def needed():
     return {key.partition(".")[2]: json.loads(value) for key, value in needed_keys().items()}
 
 
-def warnings_of(replica):
-    return "\n".join(map(str, replica.script.warning_log.warnings.values()))
+def warnings_of(runner):
+    return "\n".join(map(str, runner.script.warning_log.warnings.values()))
 
 
 @pytest.mark.usefixtures("wds")
@@ -174,16 +174,16 @@ def test_url_with_a_secret_is_not_written_but_may_be_named_by_the_user(project):
     error = str(failure.value)
     assert_contains(error, "localhost:1/a.tar", "--set data.train=")
     assert "hunter2" not in error
-    replica = load(project, test_samples=0, train=url)
-    assert replica.refusal() is None
+    runner = load(project, test_samples=0, train=url)
+    assert runner.refusal() is None
 
 
 @pytest.mark.usefixtures("wds")
 def test_differences_from_the_pipeline_are_refused(project):
     plain(project, ".select(bool).with_epoch(1000)")
-    replica = load(project, test_samples=0, train="s3://bucket/other.tar?key=secret")
-    assert list(replica.refusals.found) == ["data.train", "filtered_samples", "epoch_length"]
-    refusal = replica.refusal()
+    runner = load(project, test_samples=0, train="s3://bucket/other.tar?key=secret")
+    assert list(runner.refusals.found) == ["data.train", "filtered_samples", "epoch_length"]
+    refusal = runner.refusal()
     assert_contains(refusal, "the spec has", "other.tar", "select drops", "have 1000 samples")
     assert "secret" not in refusal
 
@@ -208,8 +208,8 @@ validation_dataset = lambda: loader("data/test-0.tar", "validation")"""
 
 @pytest.mark.usefixtures("wds")
 def test_stage_that_is_not_run_must_be_accepted_by_name(project):
-    replica = load(plain(project, ".slice(5)"), test_samples=0)
-    assert_contains(replica.refusal(), "slice(5) is not run", r"python.accept = [\"slice\"]")
+    runner = load(plain(project, ".slice(5)"), test_samples=0)
+    assert_contains(runner.refusal(), "slice(5) is not run", r"python.accept = [\"slice\"]")
 
 
 @pytest.mark.usefixtures("wds")
@@ -263,26 +263,26 @@ LENGTHS = {
 @pytest.mark.usefixtures("lightning", "wds")
 @pytest.mark.parametrize("code", LENGTHS)
 def test_lightning_job_has_the_epochs_of_its_pipeline(project, code):
-    replica = load(with_lightning(project, code), test_samples=0)
+    runner = load(with_lightning(project, code), test_samples=0)
     assert LENGTHS[code].items() <= needed().items()
     # Only the spec's keys may differ, since `load` does not choose them.
-    assert all("." in name for name in replica.refusals.found)
+    assert all("." in name for name in runner.refusals.found)
 
 
 @pytest.mark.usefixtures("lightning", "wds")
 def test_epoch_keeps_its_samples_in_a_job_with_larger_batches(project):
     code = f"training = lambda: {RESAMPLED}.with_epoch(10)"
     with_lightning(project, code, global_batch=16, steps=15, evaluate_every_steps=1)
-    replica = load(project, test_samples=0)
-    replica.set_pass(3, [16])
-    assert replica.script.steps_per_pass == 5
+    runner = load(project, test_samples=0)
+    runner.set_pass(3, [16])
+    assert runner.script.steps_per_pass == 5
 
 
 @pytest.mark.usefixtures("lightning", "wds")
 def test_module_without_a_trainer_needs_steps_for_the_epochs_of_its_pipeline(project):
     with_lightning(project, f"training = lambda: {RESAMPLED}.with_epoch(5)")
-    replica = load(project.set(python={"main": False}), test_samples=0)
-    assert "epoch_length" in replica.refusals.found
+    runner = load(project.set(python={"main": False}), test_samples=0)
+    assert "epoch_length" in runner.refusals.found
 
 
 @pytest.mark.usefixtures("lightning", "wds")
@@ -320,9 +320,9 @@ def test_decode_replaces_the_iterable_dataset_of_a_trainer(project):
 training = validation = lambda: torch.utils.data.DataLoader(Endless(), 8)
 def decode(sample):
     return torch.ones(4), int(sample["cls"])"""
-    replica = load(with_lightning(project, code))
-    assert_contains(warnings_of(replica), "does not run the Endless")
-    assert replica.script.decode_sample({"cls": b"1"}, 0, True)[1] == 1
+    runner = load(with_lightning(project, code))
+    assert_contains(warnings_of(runner), "does not run the Endless")
+    assert runner.script.decode_sample({"cls": b"1"}, 0, True)[1] == 1
 
 
 TEXTS = """

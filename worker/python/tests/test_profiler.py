@@ -126,7 +126,7 @@ def step(state, batch, progress):
     state['sgd'].step(closure=lambda: None)
     return plain_step(state, batch, progress)"""
     worker = Worker(project.linear(code).set(training={"data_shards": 1}).spec, None)
-    worker.replica.train_without_peers()
+    worker.runner.train_without_peers()
     recording = start(has_ranks=True)
     worker.train(0, [0], 0)
     recording.finish(str(tmp_path / "trace.json"))

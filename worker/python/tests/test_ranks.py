@@ -93,8 +93,8 @@ def factor(state, batch, progress):
     return getattr(state['model'].module, 'gain', 1)"""
     project.linear(code).set(training={"data_shards": 1})
     worker = Worker(project.spec, None)
-    worker.replica.train_without_peers()
-    checks = interface.create_checks(worker.replica)
+    worker.runner.train_without_peers()
+    checks = interface.create_checks(worker.runner)
 
     def train_epoch(epoch):
         steps = range(epoch * worker.steps_per_epoch, (epoch + 1) * worker.steps_per_epoch)

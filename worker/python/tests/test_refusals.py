@@ -146,12 +146,12 @@ def test_helper_with_a_name_like_that_of_a_function_is_not_refused(project):
 def test_buffer_that_training_adds_is_refused(project):
     code = "def after_step(model, progress):\n    model.register_buffer('late', torch.ones(1))"
     spec = json.dumps(project.tiny(code).spec)
-    replica = interface.import_script(spec, False, False, None, 4)
-    replica.build(5, 20, 0, None)
-    replica.enforce_refusals()
-    replica.apply(0, None, 1.0)
+    runner = interface.import_script(spec, False, False, None, 4)
+    runner.build(5, 20, 0, None)
+    runner.enforce_refusals()
+    runner.apply(0, None, 1.0)
     with pytest.raises(ScriptError, match=r"added or removed model\.late.*new_tensors"):
-        replica.buffer_check.check_names()
+        runner.buffer_check.check_names()
 
 
 def test_pool_that_no_dataset_uses_is_not_refused(project):
@@ -183,8 +183,8 @@ def after_step(model, progress):
         torch.distributed.all_reduce(torch.ones(1))
     except Exception:
         pass"""
-    replica = interface.import_script(json.dumps(project.tiny(code).spec), False, False, None, 4)
-    replica.build(5, 20, 0, None)
-    replica.enforce_refusals()
+    runner = interface.import_script(json.dumps(project.tiny(code).spec), False, False, None, 4)
+    runner.build(5, 20, 0, None)
+    runner.enforce_refusals()
     with pytest.raises(ScriptError, match="collectives"):
-        replica.apply(0, None, 1.0)
+        runner.apply(0, None, 1.0)

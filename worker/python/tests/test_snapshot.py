@@ -51,9 +51,9 @@ def change_from(step, statement):
 
 def inspect_workers():
     """Adds methods to the workers that are started afterwards."""
-    groups.Worker.frozen_names = lambda worker: list(worker.replica.ranks.snapshot.frozen.tensors)
+    groups.Worker.frozen_names = lambda worker: list(worker.runner.ranks.snapshot.frozen.tensors)
     groups.Worker.copied_names = lambda worker: list(
-        worker.replica.ranks.snapshot.weight_copies.tensors
+        worker.runner.ranks.snapshot.weight_copies.tensors
     )
 
 

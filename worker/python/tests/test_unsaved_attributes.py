@@ -139,19 +139,19 @@ class Worker:
 
     def __init__(self, project, code):
         project.tiny(SCRIPT, code)
-        self.replica = interface.import_script(json.dumps(project.spec), False, False, None, 4)
-        self.replica.build(STEPS_PER_EPOCH, 4 * STEPS_PER_EPOCH, 0, None)
-        self.checks = interface.create_checks(self.replica)
+        self.runner = interface.import_script(json.dumps(project.spec), False, False, None, 4)
+        self.runner.build(STEPS_PER_EPOCH, 4 * STEPS_PER_EPOCH, 0, None)
+        self.checks = interface.create_checks(self.runner)
         self.checks.check_start(self.batch(), self.batch(), self.batch())
         self.steps = 0
 
     def batch(self, is_training=True):
-        return self.replica.request_batch(is_training, 0, [0, 1, 2, 3])
+        return self.runner.request_batch(is_training, 0, [0, 1, 2, 3])
 
     def train(self, epochs):
         for _ in range(epochs * STEPS_PER_EPOCH):
             self.checks.probe(self.batch(), self.steps, 0)
-            self.replica.apply(self.steps, None, 1.0)
+            self.runner.apply(self.steps, None, 1.0)
             self.steps += 1
             if self.steps % STEPS_PER_EPOCH == 0 and self.checks.has_new_drift():
                 self.checks.check_drift(self.batch(), self.steps - 1, (self.batch(False), 4))
@@ -208,9 +208,9 @@ def after_step(model, progress):
     history.append(progress.step)
     total.add_(1)
     model.latest = progress.step"""
-    replica = Worker(project, code).train(2).replica
-    script = replica.script.module
-    assert (script.history, script.total, replica.model.latest) == (list(range(10)), 10, 9)
+    runner = Worker(project, code).train(2).runner
+    script = runner.script.module
+    assert (script.history, script.total, runner.model.latest) == (list(range(10)), 10, 9)
 
 
 @pytest.mark.parametrize("has_ranks", [False, True])
@@ -230,16 +230,16 @@ def test_harmless_attribute_rebuilds_a_rank_only_twice_in_an_epoch(project):
 def factor(state, batch, progress):
     state['model'].module.latest = progress.step
     return 1.0"""
-    replica = interface.import_script(json.dumps(project.linear(code).spec), True, False, None, 1)
-    replica.build(STEPS_PER_EPOCH, 4 * STEPS_PER_EPOCH, 0, None)
-    checks = interface.create_checks(replica)
+    runner = interface.import_script(json.dumps(project.linear(code).spec), True, False, None, 1)
+    runner.build(STEPS_PER_EPOCH, 4 * STEPS_PER_EPOCH, 0, None)
+    checks = interface.create_checks(runner)
     indexes = list(range(16))
     rebuilding_steps = []
     for step in range(2 * STEPS_PER_EPOCH):
-        checks.probe(replica.request_batch(True, 0, indexes), step, 0)
-        setup_calls = replica.ranks.setup_calls
+        checks.probe(runner.request_batch(True, 0, indexes), step, 0)
+        setup_calls = runner.ranks.setup_calls
         if checks.has_new_drift():
-            checks.check_drift(replica.request_batch(True, 0, indexes), step, None)
-        if replica.ranks.setup_calls > setup_calls:
+            checks.check_drift(runner.request_batch(True, 0, indexes), step, None)
+        if runner.ranks.setup_calls > setup_calls:
             rebuilding_steps.append(step)
     assert rebuilding_steps == [0, 1, STEPS_PER_EPOCH]

@@ -50,7 +50,7 @@ REASONS = {
     Code.MACHINE_RESOURCES: {
         "ranks.checks.plan_memory": ONLY_SPEED,
         "ranks.libraries.accelerate.report_foreign": ONLY_SPEED,
-        "ranks.replica.capture": ONLY_SPEED,
+        "ranks.runner.capture": ONLY_SPEED,
         "state.sharded_optimizer.ordinary_optimizer": ONLY_SPEED,
         "tensors.kernel_settings.warn_if_slow": "the spec asks for that precision",
     },
@@ -87,7 +87,7 @@ REASONS = {
         "frameworks.lightning.finishing.warn_of_lost_best": "the spec asks to keep no such step",
         "script.script.warn_of": "its callers are listed",
         "script.sources.on_import": "an error with the same text follows",
-        "training.replica.warn": "it passes on the warnings of the Rust half",
+        "training.runner.warn": "it passes on the warnings of the Rust half",
     },
 }
 

@@ -1,4 +1,4 @@
-//! Compares replicas on the GPU stand-in (a fake GPU that computes on the CPU) with replicas on the
+//! Compares trainers on the GPU stand-in (a fake GPU that computes on the CPU) with trainers on the
 //! CPU.
 
 use convoy_gpu_stand_in::rerun_with_gpu;

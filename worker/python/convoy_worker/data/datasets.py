@@ -60,7 +60,7 @@ class Datasets:
         self.epoch_aware = with_set_epoch(self.training)
         self.epoch: int | None = None
         # A hint to add to shape errors, describing the sizes of the data shards (the parts of a
-        # batch). `Replica.build` sets it. It is None if all have the same, even number of samples.
+        # batch). `Runner.build` sets it. It is None if all have the same, even number of samples.
         self.size_hint: str | None = None
 
     def open(self, name: str) -> Any:

@@ -82,7 +82,7 @@ class Batch:
         # `LoaderProcess.receive` or `load_here`, once the batch is loaded.
         self.file: int | None = None
         # The function with which `__del__` closes the file. Closing frees the file's memory, which
-        # takes tens of milliseconds. So that a step does not wait for that, `Replica.submit` sets
+        # takes tens of milliseconds. So that a step does not wait for that, `Runner.submit` sets
         # this attribute to `ReadAhead.close_later`, which closes the file on a background thread.
         self.close: Callable[[int], None] = os.close
 

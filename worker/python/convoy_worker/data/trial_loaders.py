@@ -45,5 +45,5 @@ class TrialLoaders:
 
 
 def request_trial_loaders() -> None:
-    """Makes `Replica.build` fork them."""
+    """Makes `Runner.build` fork them."""
     TrialLoaders.are_requested = True

@@ -36,7 +36,7 @@ def bytes_per_sample(inspection: Inspection) -> int | None:
 
 def activation_bytes(inspection: Inspection, rows: list[int]) -> int:
     """Estimates a forward pass's memory as the tensors saved for backward plus live outputs."""
-    replica = inspection.replica
+    runner = inspection.runner
     # The bytes of each saved storage, by its address, so that views of one storage count once.
     storages: dict[int, int] = {}
     output_sizes = [0]
@@ -50,7 +50,7 @@ def activation_bytes(inspection: Inspection, rows: list[int]) -> int:
     def record_output(_module: nn.Module, _inputs: object, output: object) -> None:
         output_sizes.extend(tensor.nbytes for _, tensor in named_tensors(output, ""))
 
-    batch = replica.fetch(inspection.select(rows))
+    batch = runner.fetch(inspection.select(rows))
     recording = torch.autograd.graph.saved_tensors_hooks(record, lambda tensor: tensor)
     hook = nn.modules.module.register_module_forward_hook(record_output)
     with hook, without_compilation(), recording:

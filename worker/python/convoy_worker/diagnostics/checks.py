@@ -40,8 +40,8 @@ from convoy_worker.process.errors import (
 from convoy_worker.script import hook_files, packages
 from convoy_worker.script.sources import MAX_VERSIONS, shorten
 from convoy_worker.tensors.kernel_settings import needs_unfused_attention
-from convoy_worker.training.replica import Replica
 from convoy_worker.training.reports import save_model_files
+from convoy_worker.training.runner import Runner
 
 # A batch and its number of samples.
 ValidationBatch = tuple[BatchSource, int]
@@ -75,12 +75,12 @@ class Checks(ABC):
     # The versions of Python and of the script's packages, by name.
     versions: dict[str, str]
 
-    def __init__(self, replica: Replica) -> None:
-        self.replica = replica
-        self.attributes = replica.attributes
-        self.terms = replica.script.terms
+    def __init__(self, runner: Runner) -> None:
+        self.runner = runner
+        self.attributes = runner.attributes
+        self.terms = runner.script.terms
         # Whether computing a batch again gives the same bits. In "fast" mode, a GPU may not.
-        self.is_repeatable = replica.is_bitwise or replica.device.type == "cpu"
+        self.is_repeatable = runner.is_bitwise or runner.device.type == "cpu"
         # The attributes that a warning has already named.
         self.named: set[str] = set()
         # Set by each probe, for `choose_attention`: whether its autograd graph may contain a fused
@@ -123,21 +123,21 @@ class Checks(ABC):
     def probe(self, source: BatchSource, step: int, shard: int) -> Probe:
         batch = source()
         samples = batch_digest(batch)
-        if self.replica.device.type != "cpu":
-            batch = to_device(batch, self.replica.device)
+        if self.runner.device.type != "cpu":
+            batch = to_device(batch, self.runner.device)
         with hook_files.discarding():
             return {"batch": samples, "result": self.probe_batch(batch, step, shard)}
 
     def probe_evaluation(self, validation: ValidationBatch, step: int) -> Snapshot:
         """Digests the metrics of one batch, on rank 0 if there are ranks."""
         source, samples = validation
-        replica = self.replica
-        replica.begin_evaluation(step + 1)
+        runner = self.runner
+        runner.begin_evaluation(step + 1)
         with hook_files.discarding():
-            replica.evaluate(source, 0, 0, samples)
-        digests = replica.evaluation.digests()
+            runner.evaluate(source, 0, 0, samples)
+        digests = runner.evaluation.digests()
         # Begin again, to release the rank and the results.
-        replica.begin_evaluation(step + 1)
+        runner.begin_evaluation(step + 1)
         return digests
 
     def check_start(
@@ -165,9 +165,9 @@ class Checks(ABC):
             "when a determinism check runs the same micro-batch twice", [probe, repeated], counters
         )
         self.start = self.start_digests(state, probe, repeated)
-        self.versions = packages.versions(self.replica.script)
+        self.versions = packages.versions(self.runner.script)
         versions = [f"{name} {version}" for name, version in self.versions.items()]
-        if self.replica.device.type == "cpu":
+        if self.runner.device.type == "cpu":
             versions.append(f"instruction set {torch.backends.cpu.get_cpu_capability()}")
         return ", ".join(versions), hash_of([versions, self.start])
 
@@ -175,15 +175,15 @@ class Checks(ABC):
         """The digests that all workers must agree on. In "fast" mode, they omit the model's result,
         and also the batch if loading it a second time gave another one.
         """
-        if self.replica.is_bitwise:
+        if self.runner.is_bitwise:
             compared = ["batch", "result"]
         elif probe["batch"] == repeated["batch"]:
             compared = ["batch"]
         else:
             compared = []
         digests = {**state, **{f"the first {name}": probe[name] for name in compared}}
-        if self.replica.sampler:
-            digests["the order of sampler()"] = self.replica.sampler.digest(0)
+        if self.runner.sampler:
+            digests["the order of sampler()"] = self.runner.sampler.digest(0)
         return digests
 
     def choose_attention(self, source: BatchSource) -> None:
@@ -193,7 +193,7 @@ class Checks(ABC):
         PyTorch makes fused attention deterministic only in *strict* mode, in which any operator
         without a deterministic kernel raises an error. Unfused attention does not need that mode.
         """
-        kernels = self.replica.kernels
+        kernels = self.runner.kernels
         if not kernels.is_strict:
             return
         try:
@@ -216,13 +216,13 @@ class Checks(ABC):
         """Returns the fields of Rust's `ScriptFingerprint`: the source files as JSON, the package
         versions, a digest of the CPU kernels, and a digest of the startup results.
         """
-        files = json.dumps(self.replica.sources.describe())
+        files = json.dumps(self.runner.sources.describe())
         versions = {
             shorten(name): shorten(version)
             for name, version in list(self.versions.items())[:MAX_VERSIONS]
         }
         # CPUs with the same instruction set may differ in their kernels for half precision.
-        with self.replica.autocast():
+        with self.runner.autocast():
             mixed_precision = kernel_digest()
         kernels = hash_of(
             [torch.backends.cpu.get_cpu_capability(), kernel_digest(), mixed_precision]
@@ -231,10 +231,10 @@ class Checks(ABC):
 
     def report(self, steps: int) -> None:
         """Runs the script's `report`. Only one worker does so, so it must not change the state."""
-        save_model_files(self.replica.script)
-        if "report" in self.replica.script.functions:
+        save_model_files(self.runner.script)
+        if "report" in self.runner.script.functions:
             state = self.state_digests()
-            self.replica.report(steps)
+            self.runner.report(steps)
             if changed := differences(state, self.state_digests()):
                 raise ScriptError(
                     f"report() changes {list_names(changed)}, but only one worker calls report()",
@@ -257,12 +257,12 @@ class Checks(ABC):
         """
         if all_equal(probes):
             if names := self.not_yet_named(suspects):
-                self.replica.script.warn(
+                self.runner.script.warn(
                     Code.UNSAVED_STATE,
                     f"{names} will differ between workers",
                     "this is fine for a cache or a log, but training results must not depend on it",
                 )
-        elif self.replica.is_bitwise:
+        elif self.runner.is_bitwise:
             raise self.fault(when, probes, suspects)
         elif suspects:
             self.refuse(self.fault(when, probes, suspects))
@@ -270,7 +270,7 @@ class Checks(ABC):
     def refuse(self, fault: ScriptError) -> None:
         """For "fast" mode, in which the user may know that the attributes are not the cause."""
         what_changes = ": ".join([fault.headline, *fault.causes])
-        self.replica.refusals.refuse("unsaved_attributes", what_changes, *fault.hints)
+        self.runner.refusals.refuse("unsaved_attributes", what_changes, *fault.hints)
 
     def fault(self, when: str, probes: list[Probe], suspects: list[str]) -> ScriptError:
         """Builds the error for differing probes, blaming either the dataset or the model. Probes
@@ -288,7 +288,7 @@ class Checks(ABC):
         unrelated_roots = ("model",) if is_data else ("dataset", "validation_dataset")
         related = [path for path in suspects if root_of(path) not in unrelated_roots]
         cures = [DATASET_CURE] if is_data else self.model_cures
-        if self.replica.device.type != "cpu" and not is_data:
+        if self.runner.device.type != "cpu" and not is_data:
             # If no attribute is to blame, a kernel is likelier than a value that the model keeps.
             cures = [*cures, GPU_CURE] if related else [GPU_CURE]
         if related:
@@ -327,12 +327,12 @@ class Checks(ABC):
     def new_warnings(self) -> list[str]:
         """Returns the warnings that the worker has not logged yet."""
         if names := self.not_yet_named(self.drift()):
-            self.replica.script.warn(
+            self.runner.script.warn(
                 Code.UNSAVED_STATE, f"{names} changed, but is not saved in checkpoints"
             )
-        for headline, hints in self.replica.sources.pins.new_warnings():
-            self.replica.script.warn(Code.CHANGED_CODE, headline, *hints)
-        return self.replica.warning_log.new_lines()
+        for headline, hints in self.runner.sources.pins.new_warnings():
+            self.runner.script.warn(Code.CHANGED_CODE, headline, *hints)
+        return self.runner.warning_log.new_lines()
 
     def not_yet_named(self, paths: Iterable[str]) -> str:
         """Lists the attributes that no warning has named yet, and marks them as named."""

@@ -18,7 +18,7 @@ from convoy_worker.data.samples import Image, find_images, named_tensors
 from convoy_worker.diagnostics.observer import LayerOutput, Observer, Operation, size_of
 from convoy_worker.process.errors import ConvoyError
 from convoy_worker.tensors.compilation import has_compiled
-from convoy_worker.training.replica import Replica
+from convoy_worker.training.runner import Runner
 
 
 @dataclass
@@ -48,18 +48,18 @@ class Inspection(ABC):
     otherwise a function that returns tensors from Convoy's readers.
     """
 
-    def __init__(self, replica: Replica, model: Any, source: BatchSource, samples: int) -> None:
+    def __init__(self, runner: Runner, model: Any, source: BatchSource, samples: int) -> None:
         """`model` need only have the methods `named_modules` and `named_parameters`."""
-        self.replica = replica
+        self.runner = runner
         self.model = model
         self.source = source
         self.samples = samples
 
     def observe(self) -> ObservedPass:
         return self.compute(
-            self.replica.fetch(self.source),
+            self.runner.fetch(self.source),
             self.samples,
-            Observer(self.model, self.replica.script.path),
+            Observer(self.model, self.runner.script.path),
         )
 
     @abstractmethod
@@ -80,7 +80,7 @@ class Inspection(ABC):
         # Repeat a single row, because BatchNorm needs two samples.
         rows = list(range(start, end)) * (2 if end - start == 1 else 1)
         try:
-            batch = self.replica.fetch(self.select(rows))
+            batch = self.runner.fetch(self.select(rows))
             return not self.compute(batch, len(rows), None).is_finite
         except (ConvoyError, RuntimeError, ValueError, IndexError, AssertionError):
             # The script may need batches of its usual size.
@@ -89,7 +89,7 @@ class Inspection(ABC):
     def select(self, rows: list[int]) -> BatchSource:
         """A batch of the samples at these positions in the shard. A row may be repeated."""
         if isinstance(self.source, Batch):
-            return self.replica.loader.submit(self.source.request._replace(rows=rows))
+            return self.runner.loader.submit(self.source.request._replace(rows=rows))
         return lambda: tree_map(lambda tensor: tensor[rows], self.source())
 
     def images(self) -> list[Image]:

@@ -55,44 +55,44 @@ class Trial:
 
     def __init__(self, checks: Checks) -> None:
         self.checks = checks
-        self.replica = checks.replica
-        self.replica.train_without_peers()
+        self.runner = checks.runner
+        self.runner.train_without_peers()
         # The check installs these hooks itself, so the warning would mislead the user.
         warnings.filterwarnings("ignore", ".*when there are global hooks on modules")
         self.check_loaders()
 
     def check_loaders(self) -> None:
         """Reads a batch of each split in forked processes, as a job does."""
-        loaders = self.replica.trial_loaders
+        loaders = self.runner.trial_loaders
         if loaders is None:
             return
-        first_raw_requests = self.replica.datasets.first_raw_requests
+        first_raw_requests = self.runner.datasets.first_raw_requests
         digests = set(map(batch_digest, loaders.load(self.first_request(is_training=True))))
-        if len(digests) > 1 and self.replica.is_bitwise:
+        if len(digests) > 1 and self.runner.is_bitwise:
             raise ScriptError(
                 "the training samples differ between two data loader processes",
                 hint=[FORK_CURE, RANDOMNESS_CURE],
                 code=Code.NONDETERMINISTIC,
             )
-        if self.replica.datasets.validation_samples or "validation" in first_raw_requests:
+        if self.runner.datasets.validation_samples or "validation" in first_raw_requests:
             loaders.load(self.first_request(is_training=False))
         loaders.close()
 
     def first_request(self, is_training: bool) -> Request:
         """A data shard from the start of a split."""
-        replica = self.replica
+        runner = self.runner
         split = "training" if is_training else "validation"
-        if split in replica.datasets.first_raw_requests:
-            return replica.datasets.first_raw_requests[split]
-        if is_training and replica.sampler:
-            return replica.sampler.request(0, 0)
-        samples = replica.datasets.samples if is_training else replica.datasets.validation_samples
-        shard_samples = replica.training["global_batch"] // replica.data_shards
+        if split in runner.datasets.first_raw_requests:
+            return runner.datasets.first_raw_requests[split]
+        if is_training and runner.sampler:
+            return runner.sampler.request(0, 0)
+        samples = runner.datasets.samples if is_training else runner.datasets.validation_samples
+        shard_samples = runner.training["global_batch"] // runner.data_shards
         return Request(is_training, epoch=0, indexes=list(range(min(samples, shard_samples))))
 
     def save_state(self, engine: str) -> None:
         """Keeps the state for `start_fresh_process`. `engine` is Rust's part of it, as JSON."""
-        self.packed_state = pack(self.replica.state_tensors(engine))
+        self.packed_state = pack(self.runner.state_tensors(engine))
         self.saved_digests = self.checks.state_digests()
 
     def observe(self, probe: Probe) -> dict[str, Any]:
@@ -117,7 +117,7 @@ class Trial:
     def load_state(self, file: int) -> str:
         """Loads the earlier process's state, and returns Rust's part of it."""
         packed_state, saved_digests, self.earlier = read_batch(file)
-        engine = self.replica.load_state(unpack(packed_state), is_fork=False)
+        engine = self.runner.load_state(unpack(packed_state), is_fork=False)
         if lost := differences(saved_digests, self.checks.state_digests()):
             raise ScriptError(
                 "load_state_dict() does not restore what state_dict() returned for "
@@ -163,11 +163,11 @@ class Trial:
         prefetched ahead and training goes back. Reading samples in between reveals in-place changes
         that depend on the epoch.
         """
-        datasets = self.replica.datasets
-        epochs = range(self.replica.training["epochs"])
+        datasets = self.runner.datasets
+        epochs = range(self.runner.training["epochs"])
         if not datasets.epoch_aware:
             return
-        sampler = self.replica.sampler
+        sampler = self.runner.sampler
         if sampler:
             request = sampler.request(0, 0)
         else:
@@ -191,7 +191,7 @@ class Trial:
 
     def is_validation_random(self) -> bool:
         """Whether a validation batch depends on the seed. This overwrites the seeder's job seed."""
-        datasets = self.replica.datasets
+        datasets = self.runner.datasets
         indexes = list(range(min(datasets.validation_samples, CHECKED_SAMPLES)))
         request = Request(is_training=False, epoch=0, indexes=indexes)
         request = datasets.first_raw_requests.get("validation", request)
@@ -210,22 +210,22 @@ class Trial:
         only_shard = ShardInStep(step, shard=0, samples=samples, step_samples=samples)
         inspection = self.checks.inspection(source, only_shard)
         return (
-            stated_batch(self.replica.script, self.replica.data_shards),
+            stated_batch(self.runner.script, self.runner.data_shards),
             bytes_per_sample(inspection),
-            self.replica.weight_bytes(),
+            self.runner.weight_bytes(),
         )
 
     def names_to_accept(self) -> list[str]:
         """The value of `python.accept` with which a job would train."""
-        refusals = self.replica.script.refusals
+        refusals = self.runner.script.refusals
         return list(dict.fromkeys([*refusals.accepted, *refusals.found]))
 
     def report(self) -> tuple[str, list[str], list[str]]:
         """The script's parameters as JSON, its notes, and each of its warnings as JSON."""
-        script = self.replica.script
-        if generators := self.replica.seeder.found:
+        script = self.runner.script
+        if generators := self.runner.seeder.found:
             script.notes.append(f"Convoy seeds {list_names(generators)} for each batch")
-        names = self.replica.sources.outside_names()
+        names = self.runner.sources.outside_names()
         if outside := [name for name in names if not name.startswith(DOWNLOADED_PACKAGES)]:
             script.notes.append(
                 "these modules are outside the job's code, so they are checked for changes but not "
@@ -241,7 +241,7 @@ class Trial:
                 f"check their transforms, and {script.terms.random_collate_cure}",
                 *([RANDOM_DECODE_CURE] if "decode" in script.functions else []),
             )
-        if extra := self.replica.extra_state_names():
+        if extra := self.runner.extra_state_names():
             script.warn(
                 Code.UNSUPPORTED_FEATURE,
                 f"`convoy fetch` leaves out {list_names(extra)}",
@@ -250,5 +250,5 @@ class Trial:
         return (
             json.dumps(script.defaults),
             list(dict.fromkeys(script.notes)),
-            self.replica.warning_log.diagnostics(),
+            self.runner.warning_log.diagnostics(),
         )

@@ -60,8 +60,8 @@ class GradientAverage:
         ranks to use the same parameters. `ignored` names parameters to skip.
         """
         rank = Rank.current
-        # Only `setup()` runs on a training rank (a replica) outside a step.
-        if not rank.is_replica or rank.is_in_step:
+        # Only `setup()` runs on a training rank outside a step.
+        if not rank.is_trained or rank.is_in_step:
             raise ScriptError(
                 f"{calling_line(Rank.world.script)}: DistributedDataParallel must be created in "
                 "setup(), which runs once for each rank"

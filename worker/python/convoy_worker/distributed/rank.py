@@ -75,23 +75,23 @@ class Rank:
     world: ClassVar[World]
     current: ClassVar["Rank"]
 
-    def __init__(self, index: int, broadcasts: list[Tensor], is_replica: bool = False) -> None:
+    def __init__(self, index: int, broadcasts: list[Tensor], is_trained: bool = False) -> None:
         """`broadcasts` records what rank 0 has broadcast outside steps. Pass the same list object
-        to the ranks that must receive those values. `is_replica` is False for a temporary rank
+        to the ranks that must receive those values. `is_trained` is False for a temporary rank
         without a model, which only imports the script or runs its sampler.
         """
         self.index = index
         self.broadcasts = broadcasts
         # How many of `broadcasts` this rank has received; see `Broadcast.answer_outside_step`.
         self.received_broadcasts = 0
-        self.is_replica = is_replica
+        self.is_trained = is_trained
         # True during a step on a spare (a worker without data shards). Its rank repeats the work of
         # rank 0 and receives the results of all collectives, but contributes nothing to them.
         self.is_shadow = False
         # One for each DDP module of this rank. A `GradientAverage` adds itself when it is created.
         self.averages: list[GradientAverage] = []
         # This rank's copies of the globals that are part of its state.
-        self.globals = Rank.world.globals.new_copies() if is_replica else {}
+        self.globals = Rank.world.globals.new_copies() if is_trained else {}
         # For a Trainer script, this rank's values of the variables that its hooks use, by name.
         self.variables: SimpleNamespace | None = None
         # One for each Accelerator or Fabric that this rank's `setup()` has created.
@@ -120,8 +120,8 @@ class Rank:
 
     @property
     def is_in_setup(self) -> bool:
-        """Of the script's functions, only `setup()` runs on a replica outside a step."""
-        return self.is_replica and not self.is_in_step
+        """Of the script's functions, only `setup()` runs on a training rank outside a step."""
+        return self.is_trained and not self.is_in_step
 
     def refuse_missed_broadcasts(self) -> None:
         """Call this after `setup()`. Broadcasts are paired by their order, so a rank that leaves

@@ -52,7 +52,7 @@ class CallbackState(Tracker):
         ignored = frozenset([*ignored, f"trainer.{OPTIONS_ATTRIBUTE}"])
         super().__init__(Scope(roots, constants, copier.shared, ignored))
         # A process without ranks uses the originals themselves.
-        self.originals = list(copier.roots.values()) if Rank.current.is_replica else []
+        self.originals = list(copier.roots.values()) if Rank.current.is_trained else []
 
     def start(
         self, modules: dict[str, nn.Module], saved: dict[str, Any], members: list[Tensor]

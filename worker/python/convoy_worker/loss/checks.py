@@ -2,7 +2,7 @@
 (`Inspection`) for a script without `python.ranks`, which has a single model and a `loss()`.
 
 The base classes, in `diagnostics`, decide what to compute and compare. The classes here run the
-passes. `replica.keeping_state()` undoes a pass's effects on the buffers and gradients.
+passes. `runner.keeping_state()` undoes a pass's effects on the buffers and gradients.
 """
 
 import contextlib
@@ -18,7 +18,7 @@ from convoy_worker.diagnostics.checks import VARYING_VALUES, Checks, ValidationB
 from convoy_worker.diagnostics.comparisons import stable_differences
 from convoy_worker.diagnostics.inspection import Inspection, ObservedPass, ShardInStep
 from convoy_worker.diagnostics.observer import Observer, is_finite
-from convoy_worker.loss.replica import LossReplica
+from convoy_worker.loss.runner import LossRunner
 from convoy_worker.loss.startup_values import StartupValues
 from convoy_worker.objects.attributes import Snapshot, container_of, differences
 from convoy_worker.process.errors import Code, NodeError, ScriptError, classify, list_names
@@ -38,49 +38,49 @@ class ProbedPass(NamedTuple):
 
 
 class LossChecks(Checks):
-    def __init__(self, replica: LossReplica) -> None:
-        super().__init__(replica)
-        self.loss_replica = replica
+    def __init__(self, runner: LossRunner) -> None:
+        super().__init__(runner)
+        self.loss_runner = runner
         self.function = self.terms.loss
         self.result = f"the gradients of {self.function}"
         self.model_cures = [self.terms.unsaved_value_cure]
         self.latest_passes: deque[ProbedPass] = deque(maxlen=2)
-        check_needs_no_mode(replica.optimization.optimizer)
+        check_needs_no_mode(runner.optimization.optimizer)
 
     def probe_batch(self, batch: Any, step: int, shard: int) -> str:
         """Computes a batch without an update, and returns a digest of its gradients and buffers."""
-        replica = self.loss_replica
-        with replica.keeping_state():
-            loss = replica.forward(batch, step, shard)
-            if any(parameter.grad is not None for parameter in replica.gradients.parameters):
+        runner = self.loss_runner
+        with runner.keeping_state():
+            loss = runner.forward(batch, step, shard)
+            if any(parameter.grad is not None for parameter in runner.gradients.parameters):
                 raise ScriptError(
                     f"{self.function} calls backward(), but Convoy runs the backward pass itself",
                     hint="remove the call and return the loss",
                 )
             if step == 0:
-                refuse_summed_loss(replica.script, loss)
+                refuse_summed_loss(runner.script, loss)
             # The base class's `choose_attention` reads this result of the probe.
-            if replica.kernels.is_strict:
+            if runner.kernels.is_strict:
                 self.may_have_fused_attention = may_have_fused_attention(loss)
             else:
                 self.may_have_fused_attention = False
             if loss.requires_grad:
-                with replica.kernels.strict_determinism():
+                with runner.kernels.strict_determinism():
                     loss.backward()
             gradients = [
                 parameter.grad.to_dense()
-                for parameter in replica.gradients.parameters
+                for parameter in runner.gradients.parameters
                 if parameter.grad is not None
             ]
-            replica.buffer_check.check_start_values()
-            self.latest_passes.append(ProbedPass(bool(gradients), replica.buffer_check.digests()))
-            return replica.digest([*gradients, *replica.model.buffers()])
+            runner.buffer_check.check_start_values()
+            self.latest_passes.append(ProbedPass(bool(gradients), runner.buffer_check.digests()))
+            return runner.digest([*gradients, *runner.model.buffers()])
 
     def review_first_batches(self) -> None:
         """Compares the latest two passes, which computed different batches."""
         first, other = self.latest_passes
         differing_buffers = differences(first.buffer_digests, other.buffer_digests)
-        self.loss_replica.buffer_check.report(differing_buffers)
+        self.loss_runner.buffer_check.report(differing_buffers)
         if not (first.has_gradients or other.has_gradients):
             raise ScriptError(
                 "the loss has no gradient for any parameter of the optimizer",
@@ -89,9 +89,9 @@ class LossChecks(Checks):
 
     def reset_baseline(self) -> None:
         super().reset_baseline()
-        replica = self.loss_replica
+        runner = self.loss_runner
         self.startup_values = StartupValues(
-            uncompiled(replica.model), replica.optimization.optimizer, self.attributes
+            uncompiled(runner.model), runner.optimization.optimizer, self.attributes
         )
 
     def has_new_drift(self) -> bool:
@@ -154,21 +154,21 @@ class LossChecks(Checks):
         link: convoy_native.Link,
         is_last: bool,
     ) -> Snapshot:
-        """Runs `LossReplica.backward`, and returns digests of the shard's gradients and buffers."""
-        replica = self.loss_replica
-        replica.gradients.digests = {}
+        """Runs `LossRunner.backward`, and returns digests of the shard's gradients and buffers."""
+        runner = self.loss_runner
+        runner.gradients.digests = {}
         try:
-            replica.backward(loss, share, loss_scale, link, is_last)
+            runner.backward(loss, share, loss_scale, link, is_last)
             return {
-                "gradients": hash_of(replica.gradients.digests),
-                "buffers": digest(group.latest for group in replica.buffers.groups),
+                "gradients": hash_of(runner.gradients.digests),
+                "buffers": digest(group.latest for group in runner.buffers.groups),
             }
         finally:
-            replica.gradients.digests = None
+            runner.gradients.digests = None
 
     def state_digests(self) -> Snapshot:
         """A digest of each weight, buffer and other part of the state, except Rust's part."""
-        weights, rest = self.loss_replica.state.describe(engine="")
+        weights, rest = self.loss_runner.state.describe(engine="")
         # Name the non-persistent buffers and the modules' extra state like the weights.
         model_parts = {**rest.pop("buffers"), **rest.pop("extra")}
         model_entries = {f"model.{name}": value for name, value in model_parts.items()}
@@ -176,50 +176,50 @@ class LossChecks(Checks):
         digests: Snapshot = {}
         for name, value in entries.items():
             if isinstance(value, torch.Tensor):
-                digests[name] = self.replica.digest([value])
+                digests[name] = self.runner.digest([value])
             else:
-                digests[name] = self.replica.digest(Encoder(value).tensors.values())
+                digests[name] = self.runner.digest(Encoder(value).tensors.values())
         return digests
 
     def inspection(self, source: BatchSource, location: tuple[int, int, int, int]) -> Inspection:
-        return LossInspection(self.loss_replica, source, ShardInStep(*location))
+        return LossInspection(self.loss_runner, source, ShardInStep(*location))
 
 
 class LossInspection(Inspection):
-    def __init__(self, replica: LossReplica, source: BatchSource, where: ShardInStep) -> None:
-        super().__init__(replica, uncompiled(replica.model), source, where.samples)
-        self.loss_replica = replica
+    def __init__(self, runner: LossRunner, source: BatchSource, where: ShardInStep) -> None:
+        super().__init__(runner, uncompiled(runner.model), source, where.samples)
+        self.loss_runner = runner
         self.where = where
 
     def run_forward(self, batch: Any, samples: int) -> None:
-        with self.loss_replica.keeping_state():
-            self.loss_replica.forward(batch, self.where.step, self.where.shard, samples)
+        with self.loss_runner.keeping_state():
+            self.loss_runner.forward(batch, self.where.step, self.where.shard, samples)
 
     def compute(self, batch: Any, samples: int, observer: Observer | None) -> ObservedPass:
         """Runs without loss scaling, because a step is skipped only if no smaller scale helps."""
-        replica = self.loss_replica
+        runner = self.loss_runner
         # Some buffers, such as a running minimum, are infinite on purpose.
         finite_buffers = [name for name, buffer in self.model.named_buffers() if is_finite(buffer)]
-        with replica.keeping_state(), without_compilation():
+        with runner.keeping_state(), without_compilation():
             with observer.observing() if observer else contextlib.nullcontext():
-                loss = replica.forward(batch, self.where.step, self.where.shard, samples)
+                loss = runner.forward(batch, self.where.step, self.where.shard, samples)
             if observer:
                 observer.watch_backward(loss)
             if loss.requires_grad:
                 # Weight the loss by this batch's share of the step's samples, as training does.
                 share = samples / self.where.step_samples
-                with replica.kernels.strict_determinism():
+                with runner.kernels.strict_determinism():
                     (loss * share).backward()
             bad_buffer = next(
                 (name for name in finite_buffers if not is_finite(self.model.get_buffer(name))),
                 None,
             )
-            gradients = [parameter.grad for parameter in replica.gradients.parameters]
+            gradients = [parameter.grad for parameter in runner.gradients.parameters]
             return ObservedPass(
                 operations=observer.operations if observer else [],
                 layer_outputs=observer.layer_outputs if observer else [],
                 results=(
-                    replica.latest_results.to_lists() if replica.latest_results else ([], [], [])
+                    runner.latest_results.to_lists() if runner.latest_results else ([], [], [])
                 ),
                 is_finite=not bad_buffer and is_finite([loss, gradients]),
                 bad_loss=observer.writer_of(loss) if observer and not is_finite(loss) else None,

@@ -38,7 +38,7 @@ class State:
         self.steps_per_epoch = steps_per_epoch
         # Each module's `training` and each parameter's `requires_grad`.
         self.flags = Flags(model)
-        # The completed steps and epochs, which `LossReplica` advances.
+        # The completed steps and epochs, which `LossRunner` advances.
         self.steps = self.epochs = 0
         # `recipe` is a digest of the initial optimizer and schedulers. A *fork* is a job started
         # from another's checkpoint. If its recipe differs from the stored one, `load` keeps the

@@ -34,7 +34,7 @@ from convoy_worker.ranks.inspection import RankInspection
 from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.ranks.memory import Activations, plan_memory
 from convoy_worker.ranks.observers import AttentionSearch, GlobalWatch, observed
-from convoy_worker.ranks.replica import RankReplica
+from convoy_worker.ranks.runner import RankRunner
 from convoy_worker.ranks.snapshot import RANK_PREFIX
 from convoy_worker.ranks.step import Work
 from convoy_worker.ranks.tracking.arrays import SCALARS
@@ -59,15 +59,15 @@ class RankChecks(Checks):
 
     result = "the results of a step"
 
-    def __init__(self, replica: RankReplica) -> None:
-        super().__init__(replica)
-        self.rank_replica = replica
-        self.ranks = replica.ranks
-        self.shard_samples: int = replica.training["global_batch"] // replica.data_shards
+    def __init__(self, runner: RankRunner) -> None:
+        super().__init__(runner)
+        self.rank_runner = runner
+        self.ranks = runner.ranks
+        self.shard_samples: int = runner.training["global_batch"] // runner.data_shards
         # Whether the user wrote `setup()`, so that a hint may tell them to add to its dict. Convoy
         # supplies it for the shorthand and for a Trainer.
         self.is_trainer = self.ranks.get(0).state.tracker is not None
-        self.has_own_setup = not (replica.shorthand or self.is_trainer)
+        self.has_own_setup = not (runner.shorthand or self.is_trainer)
         self.function = "step()" if self.has_own_setup else self.terms.loss
         self.model_cures = [self.terms.unsaved_rank_value_cure]
         if self.has_own_setup:
@@ -81,7 +81,7 @@ class RankChecks(Checks):
         self.passed_checks: Counter[tuple[str, int]] = Counter()
         if self.is_trainer:
             # The first `setup()` may have added some.
-            self.attributes.skipped_ids.update(map(id, replica.script.ignored_objects))
+            self.attributes.skipped_ids.update(map(id, runner.script.ignored_objects))
             self.shared_at_start = self.attributes.snapshot()
         # The attributes before any check has run a step. Here `Snapshot` is a description of each
         # value by its path, not the stored state of `ranks.snapshot`.
@@ -119,43 +119,43 @@ class RankChecks(Checks):
         return {path: value for path, value in super().drift().items() if value}
 
     def state_digests(self) -> Snapshot:
-        tensors = self.replica.state_tensors("")
+        tensors = self.runner.state_tensors("")
         if self.is_trainer:
             # Leave out the packed private parts, whose plain values may include timestamps.
             tensors = {
                 name: tensor for name, tensor in tensors.items() if not name.startswith(RANK_PREFIX)
             }
         weights = {
-            name: self.replica.digest([tensor])
+            name: self.runner.digest([tensor])
             for name, tensor in tensors.items()
             if name.startswith(MODEL_PREFIX)
         }
         # Rank 0's private tensors get digests of their own, so that an error can name them.
         private = self.ranks.snapshot.private_tensors(0) or {}
         private_digests = {
-            name: self.replica.digest([tensor])
+            name: self.runner.digest([tensor])
             for name, tensor in private.items()
             if name not in weights and not self.may_hold_times(name)
         }
         rest = (tensor for name, tensor in tensors.items() if name not in weights)
-        return {**weights, **private_digests, "the rest of the state": self.replica.digest(rest)}
+        return {**weights, **private_digests, "the rest of the state": self.runner.digest(rest)}
 
     def may_hold_times(self, name: str) -> bool:
         """`name` is that of a tensor in a rank's private part."""
         return name == JSON_NAME or (self.is_trainer and name.startswith(TRAINER_NUMBERS))
 
     def inspection(self, source: BatchSource, location: tuple[int, int, int, int]) -> Inspection:
-        return RankInspection(self.rank_replica, source, ShardInStep(*location))
+        return RankInspection(self.rank_runner, source, ShardInStep(*location))
 
     def review_first_batches(self) -> None:
         """Does nothing, since `check_ranks` covers the first batches."""
 
     def probe_batch(self, batch: Any, step: int, shard: int) -> str:
         local = self.ranks.get(0)
-        attention = AttentionSearch(self.replica.kernels.is_strict)
+        attention = AttentionSearch(self.runner.kernels.is_strict)
         with observed(local, attention):
             work = Work(local, batch, shard, self.shard_samples)
-            (trace,) = self.trace([work], step, Peers([0], self.replica.device))
+            (trace,) = self.trace([work], step, Peers([0], self.runner.device))
         self.may_have_fused_attention = attention.is_found
         return hash_of(trace)
 
@@ -167,17 +167,17 @@ class RankChecks(Checks):
         for work, trace in zip(works, traces, strict=True):
             work.local.rank.trace = trace
         with contextlib.suppress(MissingRank):
-            self.rank_replica.compute(works, step, peers)
+            self.rank_runner.compute(works, step, peers)
             for work, trace in zip(works, traces, strict=True):
                 captured = work.local.state.capture()
                 if self.is_trainer:
                     for name in list(filter(self.may_hold_times, captured.private)):
                         del captured.private[name]
-                trace.extend(self.replica.digest(part.values()) for part in captured)
+                trace.extend(self.runner.digest(part.values()) for part in captured)
         return traces
 
     def work(self, index: int, source: BatchSource) -> Work:
-        return Work(self.ranks.get(index), self.replica.fetch(source), index, self.shard_samples)
+        return Work(self.ranks.get(index), self.runner.fetch(source), index, self.shard_samples)
 
     def plan_memory(self, source: BatchSource) -> int | None:
         """Returns the most ranks that fit into this worker's memory, or None if all fit."""
@@ -189,13 +189,13 @@ class RankChecks(Checks):
             observed(work.local, activations),
             activations.watching(),
         ):
-            self.rank_replica.compute([work], 0, Peers([0], self.replica.device))
+            self.rank_runner.compute([work], 0, Peers([0], self.runner.device))
         # An interrupted step leaves the gradients that it has applied, which must not count.
         state = work.local.state
         drop_all_but_pending(state.named_parameters(), state.optimized_parameters())
         plan = plan_memory(work.local, activations, self.ranks.unchanged_frozen_weights(work.local))
         max_ranks = plan.max_ranks()
-        script = self.replica.script
+        script = self.runner.script
         if plan.rank_bytes >= 1e6:
             script.notes.append(
                 f"a worker needs about {plan.fixed_bytes / 1e6:,.0f} MB of memory, plus "
@@ -203,10 +203,10 @@ class RankChecks(Checks):
             )
         if max_ranks:
             self.ranks.capacity = max_ranks
-            workers = (self.replica.data_shards + max_ranks - 1) // max_ranks
+            workers = (self.runner.data_shards + max_ranks - 1) // max_ranks
             script.warn(
                 Code.MACHINE_RESOURCES,
-                f"a worker has memory for about {max_ranks} of the {self.replica.data_shards} "
+                f"a worker has memory for about {max_ranks} of the {self.runner.data_shards} "
                 f"ranks, at {plan.rank_bytes / 1e6:,.0f} MB each",
                 f"run the job with {workers} or more workers. If failures leave fewer than that, "
                 "the job waits for a replacement or a spare",
@@ -220,7 +220,7 @@ class RankChecks(Checks):
         if self.ranks.capacity < len(PAIR):
             return
         setup_globals = self.find_globals_written_by_setup()
-        recording = RecordingPeers(PAIR, self.replica.device)
+        recording = RecordingPeers(PAIR, self.runner.device)
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
         cause = (
             "this step passed with one rank but fails with two ranks in one process, where they "
@@ -270,11 +270,11 @@ class RankChecks(Checks):
         works = [self.work(index, source) for index, source in zip(PAIR, sources, strict=True)]
         watch = GlobalWatch(Attributes({}, self.attributes.modules.values()))
         with observed(works[0].local, watch), observed(works[1].local, watch):
-            self.trace(works, step, Peers(PAIR, self.replica.device))
+            self.trace(works, step, Peers(PAIR, self.runner.device))
         return watch.changed
 
     def report_shared_globals(self, names: list[str]) -> None:
-        replica = self.replica
+        runner = self.runner
         problem = (
             "the results of a step differ depending on whether a worker has one data shard or "
             "several"
@@ -284,16 +284,16 @@ class RankChecks(Checks):
         cures = [SHARED_VALUE_CURE]
         if names and self.has_own_setup:
             cures.append(GLOBAL_CURE)
-        if replica.device.type != "cpu" and not names:
+        if runner.device.type != "cpu" and not names:
             cures.append(GPU_CURE)
         error = ScriptError(problem, cause=cause, hint=cures, code=Code.NONDETERMINISTIC)
-        if replica.is_bitwise:
+        if runner.is_bitwise:
             raise error
         if names:
             self.refuse(error)
 
     def require_equal_weights(self, ranks: list[LocalRank]) -> None:
-        require_agreement([local.state for local in ranks], self.replica.digest)
+        require_agreement([local.state for local in ranks], self.runner.digest)
 
     def compare_own_ranks(self) -> None:
         """Checks that this worker's ranks agree, since the snapshot stores only the first rank's
@@ -329,7 +329,7 @@ class RankChecks(Checks):
         """Compares rank 0 with a rebuilt copy, as a resumed job or another worker would have it."""
         when = f"between a running rank and a copy restored from its state after step {step + 1}"
         drift = self.drift_since_setup()
-        epoch = step // self.replica.steps_per_epoch
+        epoch = step // self.runner.steps_per_epoch
         names = set(map(container_of, drift)) - self.harmless_drift
         if all(self.passed_checks[name, epoch] >= DRIFT_CHECKS_PER_EPOCH for name in names):
             return

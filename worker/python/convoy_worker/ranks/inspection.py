@@ -22,30 +22,30 @@ from convoy_worker.distributed.peers import MissingRank, Peers
 from convoy_worker.distributed.rank import RankObserver
 from convoy_worker.ranks.local_ranks import LocalRank
 from convoy_worker.ranks.readout import is_state_finite
-from convoy_worker.ranks.replica import RankReplica
+from convoy_worker.ranks.runner import RankRunner
 from convoy_worker.ranks.step import StepResult, Work
 from convoy_worker.tensors.compilation import without_compilation
 
 
 class RankInspection(Inspection):
-    def __init__(self, replica: RankReplica, source: BatchSource, where: ShardInStep) -> None:
-        super().__init__(replica, replica.ranks.get(where.shard).state, source, where.samples)
-        self.rank_replica = replica
+    def __init__(self, runner: RankRunner, source: BatchSource, where: ShardInStep) -> None:
+        super().__init__(runner, runner.ranks.get(where.shard).state, source, where.samples)
+        self.rank_runner = runner
         self.where = where
 
     def run_forward(self, batch: Any, samples: int) -> None:
-        local = self.rank_replica.ranks.get(self.where.shard)
+        local = self.rank_runner.ranks.get(self.where.shard)
         self.run_step(Work(local, batch, self.where.shard, samples))
 
     def run_step(self, work: Work) -> StepResult | None:
         """Returns None if the step can't finish without another rank."""
         with contextlib.suppress(MissingRank):
-            peers = Peers([work.shard], self.replica.device)
-            return self.rank_replica.compute([work], self.where.step, peers)[0]
+            peers = Peers([work.shard], self.runner.device)
+            return self.rank_runner.compute([work], self.where.step, peers)[0]
         return None
 
     def compute(self, batch: Any, samples: int, observer: Observer | None) -> ObservedPass:
-        local = self.rank_replica.ranks.get(self.where.shard)
+        local = self.rank_runner.ranks.get(self.where.shard)
         passes = PassRecorder(observer) if observer else None
         with contextlib.ExitStack() as stack:
             stack.enter_context(without_compilation())
@@ -67,7 +67,7 @@ class RankInspection(Inspection):
 
     def largest_weights(self) -> list[tuple[str, float]]:
         """The largest weights as they were before the step."""
-        self.model = self.rank_replica.ranks.get(self.where.shard).state
+        self.model = self.rank_runner.ranks.get(self.where.shard).state
         return super().largest_weights()
 
 

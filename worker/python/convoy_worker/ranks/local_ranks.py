@@ -244,7 +244,7 @@ class LocalRanks:
         # Release any old copy of this rank, and enough others to stay within the capacity.
         kept = [other for other in self.built if other != index]
         self.keep_only(kept[: self.capacity - 1])
-        rank = Rank(index, self.broadcasts, is_replica=True)
+        rank = Rank(index, self.broadcasts, is_trained=True)
         # A Trainer's start hooks must not empty the files that the job has written since.
         has_started = has_snapshot and self.snapshot.private_tensors(index) is not None
         has_started |= kept_metrics.are_saved()

@@ -11,18 +11,18 @@ from convoy_worker.diagnostics import profiler
 from convoy_worker.distributed import pending_gradients
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.process.job_code import calling_line
-from convoy_worker.ranks.trainer_loop import TrainerLoopReplica
+from convoy_worker.ranks.trainer_loop import TrainerLoopRunner
 
 
-def install(replica: TrainerLoopReplica) -> None:
+def install(runner: TrainerLoopRunner) -> None:
     def before_update(optimizer: Any, *_: Any) -> None:
         rank = Rank.current
         rank.note_learning_rate(optimizer)
         # Moments before an optimizer's first update in a step come from an earlier step.
         is_first_update = rank.is_in_step and optimizer not in rank.updated
-        if is_first_update and replica.ranks.built[rank.index].state.lacks_moments_of(optimizer):
-            line = calling_line(replica.script.path)
-            replica.script.refuse_unless_accepted(
+        if is_first_update and runner.ranks.built[rank.index].state.lacks_moments_of(optimizer):
+            line = calling_line(runner.script.path)
+            runner.script.refuse_unless_accepted(
                 "unsaved_optimizer",
                 f"the {type(optimizer).__name__} in {line} is used across steps, but is not saved "
                 "in checkpoints",

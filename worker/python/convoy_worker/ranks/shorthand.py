@@ -19,12 +19,12 @@ from convoy_worker.state.optimization import Optimization
 from convoy_worker.state.schedule_free import check_needs_no_mode
 from convoy_worker.training.logged_values import ShardValues
 from convoy_worker.training.loss_form import average_loss, build_model, split_result, uncompiled
-from convoy_worker.training.replica import Replica
+from convoy_worker.training.runner import Runner
 
 
 class Shorthand:
-    def __init__(self, replica: Replica) -> None:
-        self.replica = replica
+    def __init__(self, runner: Runner) -> None:
+        self.runner = runner
         self.monitors: list[str] = []
         # The keys are weak, so that a released rank's optimizer is freed with it.
         self.optimizations: weakref.WeakKeyDictionary[Rank, Optimization] = (
@@ -32,10 +32,10 @@ class Shorthand:
         )
 
     def setup(self) -> dict[str, Any]:
-        replica = self.replica
-        model = build_model(replica.script).to(replica.device)
+        runner = self.runner
+        model = build_model(runner.script).to(runner.device)
         optimization = Optimization(
-            replica.script, uncompiled(model), replica.steps, replica.python.get("clip_norm")
+            runner.script, uncompiled(model), runner.steps, runner.python.get("clip_norm")
         )
         check_needs_no_mode(optimization.optimizer)
         self.monitors = optimization.monitors()
@@ -49,11 +49,11 @@ class Shorthand:
             "optimizer": optimization.optimizer,
             "schedulers": [schedule.scheduler for schedule in optimization.schedules],
             "scaler": torch.amp.GradScaler(
-                replica.device.type, enabled=replica.training["precision"] == "f16"
+                runner.device.type, enabled=runner.training["precision"] == "f16"
             ),
             # How many steps and epochs the schedulers have been advanced through. The steps
             # include the `extra_steps` of a fork with other batches, so a parent's count fits.
-            "steps": replica.script.batch_changes.extra_steps,
+            "steps": runner.script.batch_changes.extra_steps,
             "epochs": 0,
         }
 
@@ -64,15 +64,15 @@ class Shorthand:
         optimization = self.optimizations[state.rank]
         optimization.load_with_own_schedule(
             {"optimizer": optimizer_state},
-            state.root["steps"] - self.replica.script.batch_changes.extra_steps,
+            state.root["steps"] - self.runner.script.batch_changes.extra_steps,
             state.root["epochs"],
-            self.replica.steps_per_epoch,
+            self.runner.steps_per_epoch,
         )
 
     def step(
         self, local: LocalRank, batch: Any, progress: RankProgress, samples: int
     ) -> StepResult:
-        replica = self.replica
+        runner = self.runner
         state = local.state.root
         optimization = self.optimizations[local.rank]
         # The `GradientAverage` that `setup` created, which takes the place of DDP.
@@ -82,12 +82,12 @@ class Shorthand:
         # because a non-finite step is undone.
         self.advance_schedulers(optimization, state, progress.step, progress)
         broadcast_buffers(uncompiled(state["model"]), ignored=())
-        with replica.autocast():
+        with runner.autocast():
             returned, values = split_result(
-                replica.script.call("loss", state["model"], batch, progress)
+                runner.script.call("loss", state["model"], batch, progress)
             )
             loss, results = average_loss(returned, samples)
-        logged = ShardValues(values, replica.warning_log.warn)
+        logged = ShardValues(values, runner.warning_log.warn)
         # Make the next backward pass average the gradients, as DDP's forward pass would.
         average.arm()
         # Begin the pass now, so that the rank joins the reduction even if its loss reaches no
@@ -108,7 +108,7 @@ class Shorthand:
         scaler.update()
         self.advance_schedulers(optimization, state, progress.step + 1, progress)
         with torch.no_grad():
-            replica.script.call("after_step", state["model"], progress)
+            runner.script.call("after_step", state["model"], progress)
         # Clear the gradients. If the scaler skipped the update, they would otherwise be saved as
         # accumulated gradients.
         for parameter in optimization.parameters():
@@ -119,7 +119,7 @@ class Shorthand:
         self, optimization: Optimization, state: dict[str, Any], steps: int, progress: RankProgress
     ) -> None:
         """Advances through `steps` steps and all finished epochs, and counts them in `state`."""
-        extra_steps = self.replica.script.batch_changes.extra_steps
+        extra_steps = self.runner.script.batch_changes.extra_steps
         while state["steps"] - extra_steps < steps:
             state["steps"] += 1
             optimization.advance("step", state["steps"] - extra_steps, {})

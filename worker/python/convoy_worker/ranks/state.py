@@ -337,8 +337,8 @@ class RankState:
             flags.load_changes(private["changed_flags"][path])
         pending_gradients.restore(self.named_parameters(), private["gradients"])
         # A process that only reads the state has no averages.
-        syncs = private["syncs_buffers"] if self.rank.is_replica else []
-        for average, syncs_buffers in zip(self.rank.averages, syncs, strict=self.rank.is_replica):
+        syncs = private["syncs_buffers"] if self.rank.is_trained else []
+        for average, syncs_buffers in zip(self.rank.averages, syncs, strict=self.rank.is_trained):
             average.syncs_buffers = syncs_buffers
         for path, value in self.others.items():
             value.load_state_dict(private["objects"][path])

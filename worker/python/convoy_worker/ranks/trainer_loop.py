@@ -1,4 +1,4 @@
-"""The part of a `RankReplica` that serves a script whose step runs the loop of its own Trainer.
+"""The part of a `RankRunner` that serves a script whose step runs the loop of its own Trainer.
 Such a step may validate, log images and stop the job; see `script.hooks`.
 """
 
@@ -21,11 +21,11 @@ from convoy_worker.script.refusals import refuse_nothing
 from convoy_worker.script.terms import VALIDATION_MEMORY_CURE
 from convoy_worker.training.evaluation import as_number, standard_name
 from convoy_worker.training.kept_metrics import require_ranking_metric
-from convoy_worker.training.replica import Replica
 from convoy_worker.training.reports import save_images
+from convoy_worker.training.runner import Runner
 
 
-class TrainerLoopReplica(Replica):
+class TrainerLoopRunner(Runner):
     ranks: LocalRanks
     # Its `check` counts as progress. None until the worker has joined a group.
     link: "convoy_native.Link | None" = None

@@ -1,4 +1,4 @@
-"""*Hooks* are callbacks of a `Script` that an adapter or a replica may replace. Through them, the
+"""*Hooks* are callbacks of a `Script` that an adapter or a runner may replace. Through them, the
 two call each other without knowing each other's type.
 
 A rank's *state* is the dict of its model, its optimizer and the like that `setup()` returns.

@@ -1,3 +1,3 @@
-"""What training has in common with and without ranks: the base class `Replica`, evaluation,
+"""What training has in common with and without ranks: the base class `Runner`, evaluation,
 logged values and reports.
 """

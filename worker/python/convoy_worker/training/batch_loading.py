@@ -1,4 +1,4 @@
-"""The part of a `Replica` through which Rust requests batches and receives them."""
+"""The part of a `Runner` through which Rust requests batches and receives them."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ RawParts = tuple[int, list[tuple[int, int, int, str, int]]]
 class BatchLoading(Debugging):
     datasets: Datasets
     sampler: Sampler | None
-    # These are set by `Replica.build`.
+    # These are set by `Runner.build`.
     loader: Loader
     read_ahead: ReadAhead
 

@@ -1,4 +1,4 @@
-"""The part of a `Replica` that tells `script.hook_files` which files and computations to cover."""
+"""The part of a `Runner` that tells `script.hook_files` which files and computations to cover."""
 
 import contextlib
 import sys

@@ -1,4 +1,4 @@
-"""The part of a `Replica` that lets `convoy replay --pdb` stop in one step."""
+"""The part of a `Runner` that lets `convoy replay --pdb` stop in one step."""
 
 import contextlib
 from typing import TYPE_CHECKING

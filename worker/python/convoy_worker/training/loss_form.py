@@ -1,7 +1,7 @@
 """Builds the model and validates the loss of a script in the "loss" form, in which the script
 defines `model()` and `loss()`, and Convoy runs the backward pass and the optimizer.
 
-`LossReplica` uses these functions without ranks, and `Shorthand` with ranks.
+`LossRunner` uses these functions without ranks, and `Shorthand` with ranks.
 """
 
 from collections.abc import Mapping

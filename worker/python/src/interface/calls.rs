@@ -34,7 +34,7 @@ pub(crate) type RawParts = (RawFd, Vec<RawFields>);
 
 handles! {
     /// A worker's copy of the script, with its model and data.
-    Replica,
+    Runner,
     /// The checks that the script is reproducible.
     Checks,
     /// A function that returns a new copy of one batch.
@@ -75,10 +75,10 @@ functions! {
             data_shards: u32,
             raw_samples: Option<(Vec<u64>, u64)>,
             plans_all_draws: bool,
-        ) -> Replica;
+        ) -> Runner;
         fn finish_script(spec_json: String, result_json: String, on_gpu: bool) -> i64;
-        fn create_checks(replica: &Replica) -> Checks;
-        fn create_handover(replica: &Replica) -> Handover;
+        fn create_checks(runner: &Runner) -> Checks;
+        fn create_handover(runner: &Runner) -> Handover;
         fn create_trial(checks: &Checks) -> Trial;
         fn start_profiler(
             on_gpu: bool,
@@ -118,7 +118,7 @@ functions! {
 }
 
 methods! {
-    impl Replica as "training.replica.Replica" {
+    impl Runner as "training.runner.Runner" {
         // Loading.
         fn has_ranks() -> bool;
         fn sample_counts() -> [u64; 2];
@@ -179,7 +179,7 @@ methods! {
     }
 
     // Only for a script without ranks.
-    impl Replica as "loss.replica.LossReplica" {
+    impl Runner as "loss.runner.LossRunner" {
         fn arrange_buckets() -> (Vec<Vec<usize>>, Vec<usize>);
         fn allocate_bucket(bucket: usize) -> TensorBuffer;
         fn current_flags() -> Vec<u8>;
@@ -194,7 +194,7 @@ methods! {
     }
 
     // Only for a script with ranks.
-    impl Replica as "ranks.replica.RankReplica" {
+    impl Runner as "ranks.runner.RankRunner" {
         fn own_ranks(indexes: &[u32]);
         fn train(
             step: u64,

@@ -31,7 +31,7 @@ pub(crate) struct SampleResults(
 );
 
 records! {
-    struct RunResults as "loss.replica.RunResults" {
+    struct RunResults as "loss.runner.RunResults" {
         magnitudes: Vec<f32>,
         losses: Vec<f64>,
         are_buffers_finite: bool,

@@ -109,36 +109,36 @@ class Job:
 
 
 class Training:
-    def __init__(self, replica, folder, skipped):
+    def __init__(self, runner, folder, skipped):
         self.skipped = skipped
-        self.replica = replica
+        self.runner = runner
         self.folder = folder
         self.wants_to_stop = False
-        self.size = replica.training["global_batch"]
+        self.size = runner.training["global_batch"]
 
     def run(self):
-        replica = self.replica
-        training = replica.training
-        steps_per_pass = replica.sample_counts()[0] // self.size
+        runner = self.runner
+        training = runner.training
+        steps_per_pass = runner.sample_counts()[0] // self.size
         steps_per_epoch = training.get("evaluate_every_steps", steps_per_pass)
         steps = training.get("steps", steps_per_pass * training["epochs"])
-        replica.set_pass(steps_per_pass, [self.size])
-        replica.build(steps_per_epoch, steps, 0, None)
-        replica.has_peers = False
+        runner.set_pass(steps_per_pass, [self.size])
+        runner.build(steps_per_epoch, steps, 0, None)
+        runner.has_peers = False
         rows = []
         evaluations = []
         for step in range(1, steps + 1):
             passes, index = divmod(step - 1, steps_per_pass)
-            batch = replica.request_batch(True, passes, self.indexes(index * self.size))
-            train = self.train_rank if replica.script.has_ranks else self.train_model
+            batch = runner.request_batch(True, passes, self.indexes(index * self.size))
+            train = self.train_rank if runner.script.has_ranks else self.train_model
             loss, values, rate = train(step - 1, batch)
             logged = {f"train/{name}": value for name, value in values}
             rows.append({"step": step, "train/loss": loss, "learning_rate": rate, **logged})
             if step % steps_per_epoch == 0 or step == steps or self.wants_to_stop:
                 # As in a job, the checkpoint precedes the evaluation.
-                write_tensors(self.folder / str(step), replica.state_tensors(""))
+                write_tensors(self.folder / str(step), runner.state_tensors(""))
                 metrics = self.evaluate(step)
-                replica.finish_epoch(step, metrics)
+                runner.finish_epoch(step, metrics)
                 evaluations.append({"step": step, "metrics": metrics, "all_metrics": None})
             if self.wants_to_stop:
                 break
@@ -160,19 +160,19 @@ class Training:
         return list(range(start, start + self.size))
 
     def train_rank(self, step, batch):
-        self.replica.own_ranks([0])
-        trained = self.replica.train(step, [(0, batch, self.size)], False, False, None)
+        self.runner.own_ranks([0])
+        trained = self.runner.train(step, [(0, batch, self.size)], False, False, None)
         if step + 1 in self.skipped:
-            self.replica.skip()
+            self.runner.skip()
         else:
-            self.replica.commit()
+            self.runner.commit()
         self.wants_to_stop = trained.wants_to_stop
         return trained.losses[0], trained.logged[0], trained.learning_rate
 
     def train_model(self, step, batch):
-        replica = self.replica
-        optimization = replica.optimization
-        loss = replica.forward(replica.fetch(batch), step, 0)
+        runner = self.runner
+        optimization = runner.optimization
+        loss = runner.forward(runner.fetch(batch), step, 0)
         weights = [weight for weight in optimization.trained.values() if weight.requires_grad]
         gradients = torch.autograd.grad(loss, weights, allow_unused=True)
         for weight, gradient in zip(weights, gradients, strict=True):
@@ -180,18 +180,18 @@ class Training:
         rate = optimization.learning_rate()
         optimization.update()
         optimization.advance("step", step + 1, {})
-        replica.state.steps = step + 1
-        return loss.item(), replica.latest_values.complete([]), rate
+        runner.state.steps = step + 1
+        return loss.item(), runner.latest_values.complete([]), rate
 
     def evaluate(self, steps):
-        replica = self.replica
-        if replica.script.step_metrics:
-            return dict(replica.step_metrics(0) or [])
-        replica.begin_evaluation(steps)
-        for start in range(0, replica.sample_counts()[1], self.size):
-            batch = replica.request_batch(False, 0, self.indexes(start))
-            replica.evaluate(batch, 0, start, self.size)
-        return dict(replica.merge_evaluations([replica.export_evaluation()]))
+        runner = self.runner
+        if runner.script.step_metrics:
+            return dict(runner.step_metrics(0) or [])
+        runner.begin_evaluation(steps)
+        for start in range(0, runner.sample_counts()[1], self.size):
+            batch = runner.request_batch(False, 0, self.indexes(start))
+            runner.evaluate(batch, 0, start, self.size)
+        return dict(runner.merge_evaluations([runner.export_evaluation()]))
 
 
 def assert_same_results():

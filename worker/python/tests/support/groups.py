@@ -63,20 +63,20 @@ class Worker:
         self.exchange = Exchange(connection)
         self.shards = training["data_shards"]
         runs_trainer_loop = spec["python"].get("main", False)
-        self.replica = interface.import_script(
+        self.runner = interface.import_script(
             json.dumps(spec), True, False, None, self.shards, plans_all_draws=runs_trainer_loop
         )
         self.batches = self.plan_batches(training)
         self.steps_per_epoch = len(self.batches)
         steps = self.steps_per_epoch * training["epochs"]
         last_sizes = [len(self.positions(-1, shard)) for shard in range(self.shards)]
-        self.replica.set_pass(self.steps_per_epoch, last_sizes)
-        self.replica.build(self.steps_per_epoch, steps, 0, None)
+        self.runner.set_pass(self.steps_per_epoch, last_sizes)
+        self.runner.build(self.steps_per_epoch, steps, 0, None)
 
     def plan_batches(self, training):
         """The positions of each step of a pass, as in `common/src/partition.rs`."""
-        samples, size = self.replica.sample_counts()[0], training["global_batch"]
-        is_short = self.replica.script.runs_trainer_loop and not training.get("drop_last")
+        samples, size = self.runner.sample_counts()[0], training["global_batch"]
+        is_short = self.runner.script.runs_trainer_loop and not training.get("drop_last")
         if not is_short or size == self.shards > 1:
             samples -= samples % size
         starts = list(range(0, samples, size))
@@ -93,22 +93,22 @@ class Worker:
         """Without a sampler, the samples come in their order."""
         epoch = step // self.steps_per_epoch
         positions = self.positions(step, shard)
-        if self.replica.sampler:
-            return self.replica.request_draws(epoch, positions.start, len(positions))[0]
-        return self.replica.request_batch(True, epoch, list(positions))
+        if self.runner.sampler:
+            return self.runner.request_draws(epoch, positions.start, len(positions))[0]
+        return self.runner.request_batch(True, epoch, list(positions))
 
     def train(self, step, shards, group_number):
         self.exchange.number = group_number
-        self.replica.own_ranks(shards)
+        self.runner.own_ranks(shards)
         batches = [
             (shard, self.batch(step, shard), len(self.positions(step, shard))) for shard in shards
         ]
         try:
-            self.latest = self.replica.train(step, batches, False, False, self.exchange)
+            self.latest = self.runner.train(step, batches, False, False, self.exchange)
         except convoy_native.GroupBroken:
-            self.replica.roll_back()
+            self.runner.roll_back()
         else:
-            self.replica.commit()
+            self.runner.commit()
 
     def wants_to_stop(self):
         return self.latest.wants_to_stop
@@ -117,26 +117,26 @@ class Worker:
         return dict(self.latest.logged[0])
 
     def step_metrics(self):
-        metrics = self.replica.step_metrics(next(iter(self.replica.ranks.built)))
+        metrics = self.runner.step_metrics(next(iter(self.runner.ranks.built)))
         return metrics and dict(metrics)
 
     def save(self):
-        return pack(self.replica.state_tensors("")).numpy()
+        return pack(self.runner.state_tensors("")).numpy()
 
     def load(self, packed):
-        self.replica.load_state(unpack(torch.from_numpy(packed)), False)
+        self.runner.load_state(unpack(torch.from_numpy(packed)), False)
 
     def digest(self):
-        return self.replica.digest_state(self.replica.state_tensors(""))
+        return self.runner.digest_state(self.runner.state_tensors(""))
 
     def warnings(self):
-        return "\n".join(map(str, self.replica.warning_log.warnings.values()))
+        return "\n".join(map(str, self.runner.warning_log.warnings.values()))
 
     def refusal(self):
-        return self.replica.refusal() or ""
+        return self.runner.refusal() or ""
 
     def draws(self, epoch):
-        return [list(keys) for keys in self.replica.sampler.batches(epoch)]
+        return [list(keys) for keys in self.runner.sampler.batches(epoch)]
 
 
 class WorkerProcess:

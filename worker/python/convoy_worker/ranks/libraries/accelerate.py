@@ -180,7 +180,7 @@ def checking_owner(method: Callable[..., Any]) -> Callable[..., Any]:
     def check_and_call(accelerator: Any, *arguments: Any, **options: Any) -> Any:
         parts = Rank.current.library_parts
         is_own = any(value is accelerator for part in parts for value in part.objects())
-        if Rank.current.is_replica and not is_own:
+        if Rank.current.is_trained and not is_own:
             report_foreign(accelerator)
         return method(accelerator, *arguments, **options)
 

@@ -1,8 +1,8 @@
-"""A *replica* is one worker's copy of a user's script, with its model and data. The Rust engine
+"""A *runner* holds one worker's copy of a user's script, with its model and data. The Rust engine
 drives training through this class.
 
-The base class handles what all scripts share: importing, loading data and evaluating. `LossReplica`
-implements training with one model per worker. `RankReplica`, for `python.ranks`, has one per data
+The base class handles what all scripts share: importing, loading data and evaluating. `LossRunner`
+implements training with one model per worker. `RankRunner`, for `python.ranks`, has one per data
 shard (a fixed part of the batch), which acts as a `torch.distributed` *rank*.
 
 Construction has two stages, because the job's length depends on the size of the dataset. Rust calls
@@ -57,7 +57,7 @@ from convoy_worker.training.reports import save_images
 AUTOCAST_TYPES = {"bf16": torch.bfloat16, "f16": torch.float16}
 
 
-class Replica(CheckFiles, BatchLoading, ABC):
+class Runner(CheckFiles, BatchLoading, ABC):
     def __init__(
         self,
         spec: dict[str, Any],

@@ -1,4 +1,4 @@
-"""The `Replica` for a script with `python.ranks`, which runs its training steps and evaluations.
+"""The `Runner` for a script with `python.ranks`, which runs its training steps and evaluations.
 
 Each of the worker's data shards (fixed parts of the batch) is a *rank* with its own model and
 optimizer. The *snapshot* is the worker's copy of the state of all ranks after the last complete
@@ -46,21 +46,21 @@ from convoy_worker.ranks.shorthand import Shorthand
 from convoy_worker.ranks.snapshot import Recipe, Update, with_prefix
 from convoy_worker.ranks.state import Captured
 from convoy_worker.ranks.step import RankProgress, StepResult, TrainedStep, Work, parse_result
-from convoy_worker.ranks.trainer_loop import TrainerLoopReplica
+from convoy_worker.ranks.trainer_loop import TrainerLoopRunner
 from convoy_worker.script import hook_files
 from convoy_worker.script.contract import form_of
 from convoy_worker.state.encoding import JSON_NAME, ROOT
 from convoy_worker.tensors.compilation import turn_off_cuda_graphs
 from convoy_worker.tensors.gpu import Downloads
 from convoy_worker.tensors.packing import Tensors
-from convoy_worker.training.replica import AUTOCAST_TYPES
+from convoy_worker.training.runner import AUTOCAST_TYPES
 
 # The JSON part of a rank's state is encoded and sent in every step, so warn if it exceeds this
 # size.
 LARGE_JSON_BYTES = 1 << 18
 
 
-class RankReplica(TrainerLoopReplica):
+class RankRunner(TrainerLoopRunner):
     def join_world(self, script: Path) -> None:
         warn = self.warning_log.warn
         refuse = self.refusals.refuse

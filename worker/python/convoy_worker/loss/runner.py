@@ -1,4 +1,4 @@
-"""The *replica* (a worker's copy of the model and optimizer) for a script without `python.ranks`.
+"""The `Runner` for a script without `python.ranks`.
 
 Each batch is split into fixed *data shards*. The worker computes its shards one after another on a
 single model. A *run* is one attempt at a step, which is repeated if, for example, its gradients did
@@ -37,7 +37,7 @@ from convoy_worker.tensors.distortion import distort
 from convoy_worker.tensors.packing import Tensors
 from convoy_worker.training.logged_values import ShardValues, read_with_values
 from convoy_worker.training.loss_form import average_loss, build_model, split_result, uncompiled
-from convoy_worker.training.replica import Replica
+from convoy_worker.training.runner import Runner
 
 
 class RunResults(NamedTuple):
@@ -50,7 +50,7 @@ class RunResults(NamedTuple):
     are_buffers_finite: bool
 
 
-class LossReplica(Replica):
+class LossRunner(Runner):
     # The per-sample results of the latest `forward`, if the loss has a value for each sample.
     latest_results: SampleResults | None = None
 
