@@ -298,7 +298,7 @@ fn network_that_an_earlier_release_left_on_the_coordinator_moves_into_the_stores
     convoy_network::example::write(&network, [1, side, side], 4).unwrap();
     let sha256 = convoy_files::sha256_of(&network).unwrap();
     let stored = site.coordinator_data().join("networks");
-    fs::create_dir(&stored).unwrap();
+    fs::create_dir_all(&stored).unwrap();
     fs::copy(&network, stored.join(&sha256)).unwrap();
     // Such a job has only the hash, and no upload.
     write_spec(&site, 1, &format!("file = \"sha256:{sha256}\""));
