@@ -239,7 +239,7 @@ fn long_new_machine_refuses_an_edit_and_moves_to_another_cpu_at_the_first_try() 
     let pause = format!("{run} --pause-after-epoch 4");
     second.expect(&pause, 1, &["with edited code: train.py"]);
     second.write("train.py", &first_script);
-    second.expect(&pause, 0, &["continuing job train-1"]);
+    second.expect(&pause, 0, &["after step 50, from s3://b/runs/"]);
     assert!(second.bench.summary()["comparable_until_step"].is_null());
 
     let mut third = machine("").unwrap();
