@@ -66,7 +66,7 @@ fn a_resnet_starts_from_the_weights_of_another_run() {
 }
 
 #[test]
-fn nodes_fetch_a_custom_network_from_the_surviving_coordinators() {
+fn uploaded_network_trains_after_its_file_and_the_leader_are_gone() {
     let bench = TestBench::new();
     let root = bench.folder.path();
     let mut cluster = Cluster::start();
@@ -97,6 +97,14 @@ fn nodes_fetch_a_custom_network_from_the_surviving_coordinators() {
     let file = root.join("net.graph");
     let side = harness::SIDE as usize;
     convoy_network::example::write(&file, [1, side, side], 4).unwrap();
+    let folder = root.join("n1");
+    fs::create_dir(&folder).unwrap();
+    let agent = start_node("n1", &cluster, &folder, 1);
+    let jobs = cluster.client();
+    cluster.eventually("a node for the upload", || {
+        let nodes = cluster.block_on(jobs.list_nodes()).ok()?;
+        nodes.iter().any(|node| node.takes_uploads).then_some(())
+    });
     let submitted = submit();
     let output = String::from_utf8_lossy(&submitted.stderr);
     assert!(submitted.status.success(), "{output}");
@@ -105,10 +113,6 @@ fn nodes_fetch_a_custom_network_from_the_surviving_coordinators() {
     fs::remove_file(&file).unwrap();
     let leader = cluster.leader();
     cluster.coordinators.kill(&[leader]);
-    let folder = root.join("n1");
-    fs::create_dir(&folder).unwrap();
-    let agent = start_node("n1", &cluster, &folder, 1);
-    let jobs = cluster.client();
     let view = cluster.eventually("the end of the job", || {
         let view = cluster.block_on(jobs.describe(&job)).ok()?;
         JobState::from(view.state()).has_ended().then_some(view)

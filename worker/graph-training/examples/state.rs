@@ -1,6 +1,6 @@
 //! Benchmarks how long the training thread takes to copy the state for a checkpoint and to compute
-//! its digest, for a ResNet-18 with momentum. Run `cargo run --release -p convoy-graph-training --example
-//! state -- [ROUNDS] [FILE]`; FILE receives all timings as JSON.
+//! its digest, for a ResNet-18 with momentum. FILE receives all timings as JSON:
+//! `cargo run --release -p convoy-graph-training --example state -- [ROUNDS] [FILE]`.
 //!
 //! As in a real job, each copy follows a training step (so caches are realistic) and is written by
 //! a background thread.

@@ -126,7 +126,7 @@ impl Suite {
     pub(super) fn needs(self, is_slow: bool) -> Vec<Need> {
         let mut needs = match self {
             Self::Tidy | Self::Simulation => vec![Need::Compilers],
-            // Of the slow unit tests, only those of `convoy-graph-training` need more than libtorch.
+            // The slow tests of the other crates need only libtorch.
             Self::UnitTests if is_slow => crate_needs("convoy-graph-training"),
             Self::UnitTests => {
                 Vec::from_iter(CRATE_NEEDS.iter().flat_map(|row| crate_needs(row.0)))

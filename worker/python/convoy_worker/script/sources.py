@@ -71,8 +71,7 @@ class Sources:
         # The digests and names of the modules from outside the pinned files, by path.
         self.digests: dict[str, str] = {}
         self.names: dict[str, str] = {}
-        # A name such as `fast.so (build DIGEST)` for each compiled outside module. The coordinator
-        # recognizes these names by its `BUILD_MARKER`.
+        # A name such as `fast.so (build DIGEST)` for each compiled outside module.
         self.builds: list[str] = []
         # Set by `complete`, at the end of startup. Later imports are checked instead of added.
         self.is_complete = False
