@@ -5,7 +5,7 @@ use std::fs;
 use convoy_common::ids::JobId;
 use convoy_proto::v1;
 use convoy_status::JobState;
-use harness::{TestBench, convoy, signal, write_dataset};
+use harness::{Run, TestBench, convoy, signal, write_dataset};
 
 use crate::cluster::Cluster;
 use crate::job_fixture::assert_clean_exit;
@@ -97,14 +97,8 @@ fn uploaded_network_trains_after_its_file_and_the_leader_are_gone() {
     let file = root.join("net.graph");
     let side = harness::SIDE as usize;
     convoy_network::example::write(&file, [1, side, side], 4).unwrap();
-    let folder = root.join("n1");
-    fs::create_dir(&folder).unwrap();
-    let agent = start_node("n1", &cluster, &folder, 1);
+    let agent = start_node_for_uploads(&cluster, &root.join("n1"));
     let jobs = cluster.client();
-    cluster.eventually("a node for the upload", || {
-        let nodes = cluster.block_on(jobs.list_nodes()).ok()?;
-        nodes.iter().any(|node| node.takes_uploads).then_some(())
-    });
     let submitted = submit();
     let output = String::from_utf8_lossy(&submitted.stderr);
     assert!(submitted.status.success(), "{output}");
@@ -132,6 +126,16 @@ fn uploaded_network_trains_after_its_file_and_the_leader_are_gone() {
     check_best_was_not_kept(&cluster, root, &spec);
     signal(agent.pid(), "TERM");
     assert_clean_exit(agent);
+}
+
+fn start_node_for_uploads(cluster: &Cluster, folder: &std::path::Path) -> Run {
+    fs::create_dir(folder).unwrap();
+    let agent = start_node("n1", cluster, folder, 1);
+    cluster.eventually("a node for the upload", || {
+        let nodes = cluster.block_on(cluster.client().list_nodes()).ok()?;
+        nodes.iter().any(|node| node.takes_uploads).then_some(())
+    });
+    agent
 }
 
 fn check_best_was_not_kept(cluster: &Cluster, root: &std::path::Path, spec: &std::path::Path) {
