@@ -8,6 +8,7 @@ from convoy_worker.distributed.lockstep import Task
 from convoy_worker.distributed.peers import Peers
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.ranks.evaluation import run_alone
+from convoy_worker.ranks.imitated_ranks import ImitatedRanks, has_imitated_ranks
 from convoy_worker.ranks.local_ranks import LocalRanks
 from convoy_worker.ranks.snapshot import Recipe, Snapshot
 from convoy_worker.script import hook_files
@@ -24,19 +25,29 @@ OTHER_RECIPE = Recipe("", "")
 def migrate(ranks: LocalRanks, tensors: Tensors, is_fork: bool) -> Tensors:
     """Returns any other state unchanged. The snapshot of `ranks` stays as it is."""
     script = ranks.script
-    if not (script.load_loss_form and is_loss_form(tensors)):
+    if not script.load_loss_form:
+        return tensors
+    # With `python.main`, ranks have always had the real Trainer.
+    has_ranks = not script.is_main and has_imitated_ranks(tensors)
+    if not (has_ranks or is_loss_form(tensors)):
         return tensors
     world = Rank.world
-    stored = LossFormState(tensors, world.device)
-    if is_fork and script.batch_changes.own:
-        stored.steps = script.batch_changes.own.new_step
     with hook_files.discarding():
         local = ranks.build(0)
         state = local.state
         local.mark_changed()
-        optimizer = next(iter(state.optimizers.values()))
-        settings = script.schedule_settings() if ranks.can_replay else None
-        has_same_recipe = stored.has_recipe(optimizer, list(state.schedulers.values()), settings)
+        stored: ImitatedRanks | LossFormState
+        if has_ranks:
+            stored = ImitatedRanks(tensors, state)
+            has_same_recipe = False
+        else:
+            stored = LossFormState(tensors, world.device)
+            optimizer = next(iter(state.optimizers.values()))
+            schedulers = list(state.schedulers.values())
+            settings = script.schedule_settings() if ranks.can_replay else None
+            has_same_recipe = stored.has_recipe(optimizer, schedulers, settings)
+        if is_fork and script.batch_changes.own:
+            stored.steps = script.batch_changes.own.new_step
         load = functools.partial(script.load_loss_form, state.root, stored)
         run_alone(Task(local.rank, local.seeder, load), refuse_nothing)
     recipe = ranks.snapshot.recipe if has_same_recipe else OTHER_RECIPE

@@ -37,6 +37,8 @@ class LossFormState:
         # Rust's part of the state, as JSON.
         self.engine: str = entries["engine"]
         self.recipe: str = entries["recipe"]
+        # This form had no manual optimization.
+        self.manual_updates = 0
 
     def has_recipe(self, optimizer: Any, schedulers: list[Any], settings: object) -> bool:
         """Whether the job began with this new optimizer, these schedulers and these settings."""

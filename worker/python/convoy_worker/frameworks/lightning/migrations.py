@@ -10,22 +10,27 @@ from typing import Any
 from convoy_worker.frameworks.job_result import Checkpoint, JobResult
 from convoy_worker.frameworks.lightning.callbacks import of_kind
 from convoy_worker.frameworks.lightning.trainer_loop import TrainerLoop, set_count
+from convoy_worker.ranks.imitated_ranks import ImitatedRanks
 from convoy_worker.state.migrations import LossFormState
 from convoy_worker.state.schedules import Schedule
 
 
-def continue_job(state: dict[str, Any], stored: LossFormState) -> None:
+def continue_job(state: dict[str, Any], stored: LossFormState | ImitatedRanks) -> None:
     """Takes the `state` of a new rank to the end of the stored step."""
     driver: TrainerLoop = state["driver"]
     script = driver.script
+    earlier_passes, step_in_pass = divmod(stored.steps - 1, script.steps_per_pass)
+    if stored.steps:
+        driver.step_number = stored.steps - 1
+        # This runs hooks, whose changes the stored state then replaces.
+        driver.enter_epoch(earlier_passes, 0)
     stored.load_into(state["model"], state["optimizers"][0], state["schedulers"])
     stored.load_loss_scale(driver.trainer.scaler)
     state["loop"].batch_changes = len(script.batch_changes.all)
     if not stored.steps:
         return
-    driver.step_number = stored.steps - 1
-    earlier_passes, step_in_pass = divmod(driver.step_number, script.steps_per_pass)
-    driver.enter_epoch(earlier_passes, 0)
+    manual_progress = driver.epoch_loop.manual_optimization.optim_step_progress
+    set_counts(manual_progress, stored.manual_updates, 0)
     set_batch_counts(
         driver.trainer, stored.steps, script.steps_per_pass, driver.schedule.batches_per_shard
     )
