@@ -155,12 +155,13 @@ impl<D: Disk> ReplicaAdapter<D> {
         let voters = status
             .peers
             .iter()
-            .filter(|peer| peer.is_active && status.members.voters.contains(&peer.id));
-        let most_up_to_date = voters.max_by_key(|peer| peer.matched).map(|peer| peer.id);
+            .filter(|peer| status.members.voters.contains(&peer.id));
+        // Raft marks all peers as inactive after each check of the quorum, until they next respond.
+        let best = voters.max_by_key(|peer| (peer.is_active, peer.matched));
         let to = to
-            .or(most_up_to_date)
+            .or(best.map(|peer| peer.id))
             .ok_or_else(|| ProposalError::InvalidChange {
-                reason: "no other voting coordinator is reachable".to_owned(),
+                reason: "there is no other voting coordinator".to_owned(),
             })?;
         self.replica.transfer_leadership(to)?;
         Ok(to)
