@@ -9,13 +9,12 @@ import torch
 
 
 def get_state(generator: Any) -> Any:
-    if isinstance(generator, torch.Generator):
-        return generator.get_state()
     if hasattr(generator, "getstate"):
         return generator.getstate()
-    if hasattr(generator, "get_state"):
-        return generator.get_state(legacy=False)
-    return generator.bit_generator.state
+    if not hasattr(generator, "get_state"):
+        return generator.bit_generator.state
+    is_numpy = hasattr(generator, "standard_normal")
+    return generator.get_state(legacy=False) if is_numpy else generator.get_state()
 
 
 def set_state(generator: Any, state: Any) -> None:
