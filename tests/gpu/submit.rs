@@ -28,15 +28,11 @@ fn submit_warns_of_small_shards_for_batch_norm_and_once_a_node_has_a_gpu() {
     }
     let stand_in = StandIn::new().devices(1);
     let mut site = Site::start(&[]);
-    let (file, side) = (site.laptop().join("net.graph"), SIDE as usize);
-    convoy_network::example::write(&file, [1, side, side], 4).unwrap();
     let built_in = "name = \"small_cnn\"";
-    for model in [built_in, "file = \"net.graph\""] {
-        let output = submit(&site, model, 8);
-        let expected =
-            "4 samples per shard, too few for BatchNorm, which computes its statistics per shard";
-        assert!(output.contains(expected), "{output}");
-    }
+    let expected =
+        "4 samples per shard, too few for BatchNorm, which computes its statistics per shard";
+    let output = submit(&site, built_in, 8);
+    assert!(output.contains(expected), "{output}");
     let output = submit(&site, built_in, 16);
     assert!(!output.contains("too few"), "{output}");
 
@@ -55,4 +51,11 @@ fn submit_warns_of_small_shards_for_batch_norm_and_once_a_node_has_a_gpu() {
     ] {
         assert!(output.contains(phrase), "{output}");
     }
+
+    // Uploading a network file needs the node.
+    let (file, side) = (site.laptop().join("net.graph"), SIDE as usize);
+    convoy_network::example::write(&file, [1, side, side], 4).unwrap();
+    let output = submit(&site, "file = \"net.graph\"", 8);
+    let expected = "4 samples per shard, too few for BatchNorm and to keep a GPU busy";
+    assert!(output.contains(expected), "{output}");
 }

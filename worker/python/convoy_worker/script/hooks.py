@@ -44,8 +44,8 @@ class Hooks:
         # Set for a script with ranks. Takes a name, and an image as `report()` may return it. Those
         # of rank 0 become the job's images once their step is committed.
         self.log_image: Callable[[str, Any], None] = lambda _name, _image: None
-        # Takes a new rank's state and a `state.migrations.LossFormState`, and loads the latter into
-        # the former. The rank is alone, and what it writes is discarded.
+        # Takes a new rank's state and a `LossFormState` or `ImitatedRanks`, and loads the latter
+        # into the former. The rank is alone, and what it writes is discarded.
         self.load_loss_form: Callable[[State, Any], None] | None = None
         # Asked for each rank right after its step. If any says so, the job ends with that step.
         self.wants_to_stop: Callable[[State], bool] = lambda _state: False
