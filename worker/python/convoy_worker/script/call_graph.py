@@ -6,7 +6,7 @@ import ast
 import contextlib
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -56,6 +56,10 @@ class CallGraph:
                 if function.name in names or is_constructed:
                     reached.append(function)
         return reached
+
+    def reached_from_names(self, names: Container[str]) -> list[Function]:
+        """The functions with one of these names, and those that they may call."""
+        return self.reached_from(function for function in self.functions if function.name in names)
 
     def find_calls(
         self, starts: Iterable[Function], pattern: re.Pattern[str]

@@ -9,7 +9,7 @@ from torch.utils.data import DataLoader
 
 from convoy_worker.script.call_graph import CallGraph, mentions, name_of
 from convoy_worker.script.script import Script
-from convoy_worker.script.stated_batch import ACCUMULATION_NAMES, stated_values
+from convoy_worker.script.stated_batch import states_accumulation
 
 HELD_OUT_NAME = re.compile(r"(?<![a-z])(val|test|eval|dev(?!ice))", re.IGNORECASE)
 # None stands for `**options`.
@@ -29,7 +29,7 @@ def refuse_short_accumulation(script: Script, samples: int) -> None:
     has_short_step = rest and script.training["plans_all_draws"]
     if not has_short_step or script.form != "loss" or script.training["data_shards"] == 1:
         return
-    if stated_values(script, ACCUMULATION_NAMES) - {1}:
+    if states_accumulation(script):
         script.refuse_unless_accepted(
             "short_last_step",
             f"the last {rest} samples of each epoch are split evenly over the data shards, and not "
@@ -60,8 +60,8 @@ def refuse_shuffling(script: Script, dataset: object) -> None:
 def original_calls(script: Script) -> list[ast.Call]:
     """The calls in the script's file, outside the code that Convoy runs."""
     graph = CallGraph(script)
-    starts = [function for function in graph.functions if function.name in script.functions]
-    reached = {call for function in graph.reached_from(starts) for call in function.calls()}
+    functions = graph.reached_from_names(script.functions)
+    reached = {call for function in functions for call in function.calls()}
     nodes = ast.walk(graph.trees[script.path.name])
     return [node for node in nodes if isinstance(node, ast.Call) and node not in reached]
 
@@ -76,7 +76,7 @@ def is_training_loader(call: ast.Call) -> bool:
 
 
 def keeps_order(loader: ast.Call) -> bool:
-    # These follow the dataset and the batch size.
+    # The positional arguments after the dataset and the batch size are those of ORDER_KEYWORDS.
     settings = loader.args[2:]
     settings += [keyword.value for keyword in loader.keywords if keyword.arg in ORDER_KEYWORDS]
     return all(isinstance(value, ast.Constant) and not value.value for value in settings)

@@ -50,11 +50,15 @@ def stated_batch(script: Script, data_shards: int) -> int | None:
         return global_batch
     size = stated_loader_batch(script)
     # Only a script in the "step" form can accumulate by itself.
-    accumulates = script.form == "loss" and stated_values(script, ACCUMULATION_NAMES) - {1}
+    accumulates = script.form == "loss" and states_accumulation(script)
     if size is None or accumulates:
         return None
     # Each data shard gets the whole batch, as each process does under DDP.
     return size * data_shards
+
+
+def states_accumulation(script: Script) -> bool:
+    return bool(stated_values(script, ACCUMULATION_NAMES) - {1})
 
 
 def declare_stated_batch(script: Script, data_shards: int, is_needed_early: bool) -> None:
@@ -87,9 +91,8 @@ def stated_patience(script: Script) -> int | None:
     """
     if not stated_values(script, PATIENCE_NAMES):
         return None
-    graph = CallGraph(script)
-    starts = [function for function in graph.functions if function.name in script.functions]
-    nodes = [node for function in graph.reached_from(starts) for node in ast.walk(function.node)]
+    functions = CallGraph(script).reached_from_names(script.functions)
+    nodes = [node for function in functions for node in ast.walk(function.node)]
     used = {name_of(node).lower() for node in nodes}
     return only_count(stated_values(script, tuple(set(PATIENCE_NAMES) - used)))
 
