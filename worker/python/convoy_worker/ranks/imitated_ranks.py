@@ -24,7 +24,8 @@ from convoy_worker.state.format import (
     load_entries,
     stored_entries,
 )
-from convoy_worker.tensors.packing import Tensors, is_expanded
+from convoy_worker.state.migrations import load_buffers
+from convoy_worker.tensors.packing import Tensors
 
 OBJECT_PREFIX = "self."
 
@@ -48,7 +49,7 @@ class ImitatedRanks:
         self.steps: int = json.loads(self.engine)["updates"]
         # Only the counters that have changed are stored.
         counters = self.private["values"][""]
-        # An epoch ended in the first step of the next.
+        # That release ended an epoch only in the first step of the next one.
         self.epochs: int = counters.get("epochs", counters.get("started_epochs", 1) - 1)
         self.manual_updates: int = counters.get("global_step", 0)
 
@@ -58,9 +59,7 @@ class ImitatedRanks:
         current = state.describe()
         check_shapes(current.weights | current.buffers, self.captured.weights)
         load_entries(model, "", self.captured.weights, self.private["extra"])
-        for name, buffer in current.private["buffers"].items():
-            if name in self.private["buffers"] and not is_expanded(buffer):
-                buffer.copy_(self.private["buffers"][name])
+        load_buffers(current.private["buffers"], self.private["buffers"])
         state.flags["model"].load_changes(self.private["changed_flags"]["model"])
         self.load_optimizers()
         if "attributes" in self.private["objects"]:
@@ -75,10 +74,7 @@ class ImitatedRanks:
         stored = decoder.value
         if "optimizer" in stored:
             stored["optimizers.0"] = stored["optimizer"]
-        state.load_optimizers(stored)
-        for path, scheduler in state.schedulers.items():
-            scheduler.load_state_dict(stored[path])
-        decoder.load_object_states()
+        state.restore_shared(decoder)
 
     def load_attributes(self, model: nn.Module) -> None:
         attributes = self.private["objects"]["attributes"]

@@ -28,8 +28,8 @@ def migrate(ranks: LocalRanks, tensors: Tensors, is_fork: bool) -> Tensors:
     if not script.load_loss_form:
         return tensors
     # With `python.main`, ranks have always had the real Trainer.
-    has_ranks = not script.is_main and has_imitated_ranks(tensors)
-    if not (has_ranks or is_loss_form(tensors)):
+    had_ranks = not script.is_main and has_imitated_ranks(tensors)
+    if not (had_ranks or is_loss_form(tensors)):
         return tensors
     world = Rank.world
     with hook_files.discarding():
@@ -37,7 +37,7 @@ def migrate(ranks: LocalRanks, tensors: Tensors, is_fork: bool) -> Tensors:
         state = local.state
         local.mark_changed()
         stored: ImitatedRanks | LossFormState
-        if has_ranks:
+        if had_ranks:
             stored = ImitatedRanks(tensors, state)
             has_same_recipe = False
         else:

@@ -345,15 +345,14 @@ class RankState:
         self.libraries.restore(private["objects"])
         self.values.restore(self.current_parts(), private)
         decoder.load_object_states()
-        self.restore_shared(state.shared)
+        self.restore_shared(self.decode_shared(state.shared))
 
     def decode_shared(self, shared: Tensors) -> Decoder:
         decoder = Decoder(shared, Rank.world.device, Encoder(self.describe_shared()).objects)
         decoder.value = self.libraries.schedules | decoder.value
         return decoder
 
-    def restore_shared(self, shared: Tensors) -> None:
-        decoder = self.decode_shared(shared)
+    def restore_shared(self, decoder: Decoder) -> None:
         self.load_optimizers(decoder.value)
         for path, scheduler in self.schedulers.items():
             scheduler.load_state_dict(decoder.value[path])

@@ -65,7 +65,7 @@ class Encoder:
     def encode_dict(self, value: dict[Any, Any], path: str) -> list[Any]:
         items = []
         for key, item in value.items():
-            # Most entries are such, and a script with ranks encodes hundreds in every step.
+            # A fast path, since a script with ranks encodes hundreds of entries in every step.
             if type(key) is str and type(item) in JSON_TYPES:
                 items.append([key, item])
             else:

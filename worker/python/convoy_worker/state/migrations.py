@@ -29,10 +29,10 @@ class LossFormState:
         self.tensors = tensors
         self.device = device
         entries = stored_entries(tensors)
-        # The completed steps, after each of which the schedulers by steps have advanced.
+        # The completed steps. Per-step schedulers have advanced once for each.
         self.steps: int = entries["steps"]
-        # Those of Convoy's epochs that were evaluated, and for which the other schedulers have
-        # advanced. Most checkpoints at the end of an epoch precede both.
+        # The evaluated epochs. Per-epoch schedulers have advanced once for each. A checkpoint at
+        # the end of an epoch usually precedes its evaluation.
         self.epochs: int = entries["epochs"]
         # Rust's part of the state, as JSON.
         self.engine: str = entries["engine"]
@@ -62,9 +62,7 @@ class LossFormState:
         # The stored order begins with the optimizer's class, which a Trainer may have wrapped.
         check_order([names[id(weight)] for weight in parameters_of(optimizer)], stored["order"][1:])
         load_entries(model, "", self.tensors, stored["extra"])
-        for name, buffer in model.named_buffers():
-            if name in stored["buffers"] and not is_expanded(buffer):
-                buffer.copy_(stored["buffers"][name])
+        load_buffers(dict(model.named_buffers()), stored["buffers"])
         (flags or Flags(model)).load_changes(stored["changed_flags"])
         load_optimizer(optimizer, stored["optimizer"])
         for scheduler, state in zip(schedulers, stored["schedulers"], strict=True):
@@ -81,6 +79,13 @@ class LossFormState:
         exponent, steps = divmod(packed, 1 << SCALE_STEP_BITS)
         state = scaler.state_dict() | {"scale": 2.0**exponent, "_growth_tracker": steps}
         scaler.load_state_dict(state)
+
+
+def load_buffers(buffers: Tensors, stored: Tensors) -> None:
+    """The result of `expand` can't be written to, so it counts as a constant."""
+    for name, buffer in buffers.items():
+        if name in stored and not is_expanded(buffer):
+            buffer.copy_(stored[name])
 
 
 def describe_optimization(optimizer: Any, schedulers: list[Any]) -> dict[str, Any]:
