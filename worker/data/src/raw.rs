@@ -191,9 +191,9 @@ impl RawData {
         sources.map(|source| (source.name.as_str(), source.estimated_samples))
     }
 
-    /// Leaves all but the named columns out of Parquet rows, so that they take neither time nor
-    /// memory. `columns_of` gets the number of each source of `split`, and returns `None` to keep
-    /// all. Call this before reading samples; only the first selection counts.
+    /// Leaves all but the named columns out of Parquet rows, so that they are neither downloaded
+    /// nor decoded. `columns_of` gets the number of each source of `split`, and returns `None` to
+    /// keep all. Call this before reading samples; only the first selection counts.
     ///
     /// # Errors
     /// Those of `columns_of`.

@@ -59,8 +59,41 @@ pub(super) fn scan(reader: RangeReader, path: &Path) -> Result<Scan, ImagesError
     catch_reader_panic(path, || scan().map_err(|error| unusable(path, error)))
 }
 
-/// Pickles the rows of the groups that begin within `rows`. `reader` need only have these groups,
-/// which take `block_bytes`, and the footer. With `columns`, the others are not decoded.
+/// The byte ranges of `columns` in all row groups, in the order of the file. No range spans two
+/// groups. `reader` need only have the footer.
+pub(super) fn column_ranges(
+    reader: RangeReader,
+    path: &Path,
+    columns: &[String],
+) -> Result<Vec<Range<u64>>, ImagesError> {
+    let read = || -> Result<_, ParquetError> {
+        let file = LimitedFile::open(reader, Budget::for_compressed(0))?;
+        let groups = file.metadata().row_groups().iter();
+        let ranges = groups.flat_map(|group| ranges_in_group(group, columns));
+        Ok(ranges.collect())
+    };
+    catch_reader_panic(path, || read().map_err(|error| unusable(path, error)))
+}
+
+/// Joins adjacent columns, so that one request fetches them.
+fn ranges_in_group(group: &RowGroupMetaData, columns: &[String]) -> Vec<Range<u64>> {
+    let mut ranges = Vec::<Range<u64>>::new();
+    for chunk in group.columns() {
+        let top_level_name = chunk.column_path().parts().first();
+        if !top_level_name.is_some_and(|name| columns.contains(name)) {
+            continue;
+        }
+        let range = byte_range(chunk);
+        match ranges.last_mut() {
+            Some(last) if last.end == range.start => last.end = range.end,
+            Some(_) | None => ranges.push(range),
+        }
+    }
+    ranges
+}
+
+/// Pickles the rows of the groups that begin within `rows`, which take `block_bytes`. `reader` need
+/// only have the footer, and these groups or their `columns`.
 pub(super) fn read_rows(
     reader: RangeReader,
     path: &Path,

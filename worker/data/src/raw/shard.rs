@@ -1,10 +1,10 @@
 //! Reads and parses the blocks of one tar shard or Parquet file, wherever it lies.
 
-use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Once, OnceLock};
+use std::{io, iter, thread};
 
 use super::index::{RawIndex, is_parquet};
 use super::tar::TarSample;
@@ -34,6 +34,10 @@ pub(super) struct Shard {
     storage: Storage,
     /// The bytes after the last run, which are the footer of a Parquet file.
     footer: Range<u64>,
+    /// Where the selected columns of a Parquet file are, once its footer has been read.
+    column_ranges: Arc<OnceLock<Vec<Range<u64>>>>,
+    /// Starts the thread that reads the footer ahead.
+    footer_request: Once,
     is_scanned: bool,
 }
 
@@ -99,15 +103,70 @@ impl Shard {
             path,
             storage,
             footer: index.end()..index.bytes,
+            column_ranges: Arc::default(),
+            footer_request: Once::new(),
             is_scanned: index.is_scan,
         }
     }
 
-    /// What the cache must have for [`Self::open_block`].
-    pub(super) fn cached_blocks(&self, bytes: Range<u64>) -> impl Iterator<Item = Block> {
-        let footer = is_parquet(&self.path).then(|| self.footer.clone());
-        let ranges = footer.into_iter().chain([bytes]);
-        ranges.map(|range| plain_block(&self.path, range))
+    /// What the cache must have for [`Self::open_block`]. This must not wait for the store, so it
+    /// leaves out `columns` until another thread has found them.
+    pub(super) fn cached_blocks(
+        &self,
+        bytes: Range<u64>,
+        columns: Option<&[String]>,
+    ) -> Vec<Block> {
+        let ranges = match (is_parquet(&self.path), columns) {
+            (false, _) => vec![bytes],
+            (true, None) => vec![self.footer.clone(), bytes],
+            (true, Some(columns)) => {
+                self.footer_request.call_once(|| {
+                    // If this fails, opening a block tries again and reports the error.
+                    let _ = thread::Builder::new().spawn(self.column_search(columns));
+                });
+                self.known_column_parts(&bytes)
+            }
+        };
+        let blocks = ranges.into_iter();
+        blocks.map(|range| plain_block(&self.path, range)).collect()
+    }
+
+    /// Returns a function that reads the footer, and fills `column_ranges`.
+    fn column_search(
+        &self,
+        columns: &[String],
+    ) -> impl FnOnce() -> Result<(), ImagesError> + use<> {
+        let reader = self.partial_reader(vec![self.footer.clone()]);
+        let path = self.path.clone();
+        let columns = columns.to_vec();
+        let found = Arc::clone(&self.column_ranges);
+        move || {
+            let ranges = parquet::column_ranges(reader, &path, &columns)?;
+            found.get_or_init(|| ranges);
+            Ok(())
+        }
+    }
+
+    /// The footer, and those of `column_ranges` that lie within `block`.
+    fn known_column_parts(&self, block: &Range<u64>) -> Vec<Range<u64>> {
+        let ranges = self.column_ranges.get().into_iter().flatten();
+        let in_block = ranges.filter(|range| block.start <= range.start && range.end <= block.end);
+        iter::once(&self.footer).chain(in_block).cloned().collect()
+    }
+
+    /// The footer of a Parquet file, and the parts of `block` that hold `columns`.
+    fn parquet_parts(
+        &self,
+        block: Range<u64>,
+        columns: Option<&[String]>,
+    ) -> Result<Vec<Range<u64>>, ImagesError> {
+        let Some(columns) = columns else {
+            return Ok(vec![self.footer.clone(), block]);
+        };
+        if self.column_ranges.get().is_none() {
+            self.column_search(columns)()?;
+        }
+        Ok(self.known_column_parts(&block))
     }
 
     /// `samples` are the numbers within the shard of those that the index places in `bytes`.
@@ -121,7 +180,7 @@ impl Shard {
         let expected = length(&samples);
         let first_sample = samples.start;
         let (found, samples) = if is_parquet(&self.path) {
-            let reader = self.row_group_reader(bytes.clone());
+            let reader = self.partial_reader(self.parquet_parts(bytes.clone(), columns)?);
             let rows = parquet::read_rows(reader, &self.path, samples, length(&bytes), columns)?;
             (rows.len(), Samples::Rows(rows))
         } else {
@@ -177,10 +236,9 @@ impl Shard {
         }
     }
 
-    /// A reader of the file in which only `block` and the footer exist.
-    fn row_group_reader(&self, block: Range<u64>) -> RangeReader {
+    /// A reader of the file in which only `parts` exist.
+    fn partial_reader(&self, parts: Vec<Range<u64>>) -> RangeReader {
         let (storage, path) = (self.storage.clone(), self.path.clone());
-        let parts = [block, self.footer.clone()];
         let fetch = move |span: Range<u64>| {
             let part = parts.iter().find(|part| part.contains(&span.start));
             let part = part.ok_or(io::ErrorKind::UnexpectedEof)?;

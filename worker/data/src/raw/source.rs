@@ -58,17 +58,20 @@ impl Source {
     }
 
     /// What the node's cache must have for [`Self::open_block`].
-    pub(super) fn cached_blocks(&self, block: u64) -> impl Iterator<Item = Block> {
+    pub(super) fn cached_blocks(&self, block: u64) -> Vec<Block> {
         let (_, shard) = self.shard_with(self.blocks.samples(block).start);
-        shard.cached_blocks(self.blocks.range(block))
+        shard.cached_blocks(self.blocks.range(block), self.columns())
     }
 
     pub(super) fn open_block(&self, block: u64) -> Result<OpenBlock, ImagesError> {
         let samples = self.blocks.samples(block);
         let (first, shard) = self.shard_with(samples.start);
         let samples = samples.start - first..samples.end - first;
-        let columns = self.columns.get().map(Vec::as_slice);
-        shard.open_block(self.blocks.range(block), samples, columns)
+        shard.open_block(self.blocks.range(block), samples, self.columns())
+    }
+
+    fn columns(&self) -> Option<&[String]> {
+        self.columns.get().map(Vec::as_slice)
     }
 
     /// The name and the pickle of a sample of `block`.

@@ -19,7 +19,7 @@ const MIN_STEPS_AHEAD: usize = 4;
 /// first batch should not wait until all their blocks are listed.
 const MAX_REQUESTS_PER_CALL: usize = 256;
 
-/// Maps requests to blocks.
+/// Maps requests to blocks. Its methods run under the pipeline's lock, and so must not do I/O.
 pub(crate) trait BlockFinder {
     /// The blocks of the request's samples, possibly repeated.
     fn needed(&self, request: &BatchRequest) -> Vec<Block>;

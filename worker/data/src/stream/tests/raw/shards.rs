@@ -193,6 +193,27 @@ fn rows_have_only_the_selected_columns() {
 }
 
 #[test]
+fn columns_that_are_not_selected_are_not_downloaded() {
+    let node = node();
+    let fetched_bytes = |columns: Option<Vec<String>>| {
+        let data = node.open_raw(json!({"train": url(TABLES)}));
+        let selected = data.select_columns(Split::Train, |_| Ok::<_, ()>(columns.clone()));
+        selected.unwrap();
+        node.bucket.take_reads();
+        let plan = plan_for(&data, Batching::EverySample);
+        let all = collect(&batches(&data, plan, &ALL_SHARDS, 0));
+        let samples = all.iter().flat_map(|batch| &batch.samples);
+        let numbers = std::collections::BTreeSet::from_iter(samples.map(number_in));
+        assert_eq!(numbers.len(), SHARDS * SHARD_SAMPLES);
+        let reads = node.bucket.take_reads().into_iter();
+        reads.map(|(_, range)| range.end - range.start).sum::<u64>()
+    };
+    let selected = fetched_bytes(Some(vec!["objects".to_owned()]));
+    let whole = fetched_bytes(None);
+    assert!(4 * selected < whole, "{selected} of {whole} bytes");
+}
+
+#[test]
 fn folder_must_have_one_split_in_one_format() {
     let node = Node::new(sorted);
     let error = |train: String| {
