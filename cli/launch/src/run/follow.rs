@@ -19,7 +19,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, 
 
 use super::planned_pause::PlannedPause;
 use super::run_result::{RunResult, interrupted, outcome, resume_hint};
-use super::stopping::{PendingStop, all_workers_exited, is_signal, next_interrupt, stop_timeout};
+use super::stopping::{PendingStop, STOP_TIMEOUT, all_workers_exited, is_signal, next_interrupt};
 use super::worker_host::{StopScope, WorkerHost};
 
 /// Timeout for fetching the job's state after the agent has exited.
@@ -289,21 +289,19 @@ impl<'a> JobFollower<'a> {
                 .map(|_| StopScope::Job)
                 .map_err(anyhow::Error::from)
         };
-        let mut deadline = Instant::now() + stop_timeout(interrupt);
-        if let Err(error) = &stop_result {
-            self.screen.print_line(&format!("{error}"));
-            if owns_agent {
-                // Kill at once: the workers would keep training without saving.
-                deadline = Instant::now();
+        let mut stop = PendingStop::new(interrupt, outcome);
+        match stop_result {
+            Ok(scope) => stop.scope = scope,
+            Err(error) => {
+                self.screen.print_line(&format!("{error}"));
+                stop.deadline = Instant::now() + STOP_TIMEOUT;
+                if owns_agent {
+                    // Kill at once: the workers would keep training without saving.
+                    stop.deadline = Instant::now();
+                }
             }
         }
-        self.stop = Some(PendingStop {
-            interrupt,
-            deadline,
-            outcome,
-            scope: stop_result.unwrap_or(StopScope::Job),
-            can_take_long: interrupt == Interrupt::Planned,
-        });
+        self.stop = Some(stop);
     }
 
     async fn kill(mut self, stop: PendingStop) -> RunResult {

@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use super::worker_host::StopScope;
 
 /// Shorter than the 30 s after which Slurm and Kubernetes kill a process that they have signalled.
-const STOP_TIMEOUT: Duration = Duration::from_secs(25);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Nothing is about to kill a run that pauses as planned, so a large checkpoint may take its time.
-const PLANNED_STOP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// For a run that nothing is about to kill, whose slow step or large checkpoint may take its time.
+const UNHURRIED_STOP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// A graceful stop in progress.
 #[derive(Clone, Copy)]
@@ -27,14 +27,33 @@ pub(super) struct PendingStop {
     /// `Cancelled` or `Interrupted`.
     pub(super) outcome: Outcome,
     pub(super) scope: StopScope,
-    /// Whether this is a planned stop whose deadline no other interrupt has shortened.
+    /// Whether no kill from outside is expected, and no other interrupt has shortened the stop.
     pub(super) can_take_long: bool,
 }
 
 impl PendingStop {
-    /// Shortens a planned stop, if `interrupt` only asks for the save that is under way. Returns
+    /// A stop of the whole job that begins now.
+    pub(super) fn new(interrupt: Interrupt, outcome: Outcome) -> Self {
+        let can_take_long = match interrupt {
+            Interrupt::Planned | Interrupt::Keyboard | Interrupt::HangUp => true,
+            Interrupt::Terminate | Interrupt::SpotNotice => false,
+        };
+        Self {
+            interrupt,
+            deadline: Instant::now() + stop_timeout(interrupt),
+            outcome,
+            scope: StopScope::Job,
+            can_take_long,
+        }
+    }
+
+    /// Shortens an unhurried stop, if `interrupt` only asks for the save that is under way. Returns
     /// false if it asks for more.
     pub(super) fn hurry(&mut self, interrupt: Interrupt) -> bool {
+        // A terminal that closes during a long save asks for nothing more.
+        if self.can_take_long && interrupt == Interrupt::HangUp {
+            return true;
+        }
         let asks_to_save = matches!(interrupt, Interrupt::Terminate | Interrupt::SpotNotice);
         if !(self.can_take_long && asks_to_save) {
             return false;
@@ -57,11 +76,11 @@ pub(super) fn all_workers_exited(view: &v1::JobView) -> bool {
 }
 
 /// How long a graceful stop may take before the workers are killed, as on a second Ctrl-C.
-pub(super) fn stop_timeout(interrupt: Interrupt) -> Duration {
+fn stop_timeout(interrupt: Interrupt) -> Duration {
     match interrupt {
         Interrupt::SpotNotice => SpotCloud::MAX_NOTICE,
-        Interrupt::Planned => PLANNED_STOP_TIMEOUT,
-        Interrupt::Keyboard | Interrupt::Terminate | Interrupt::HangUp => STOP_TIMEOUT,
+        Interrupt::Terminate => STOP_TIMEOUT,
+        Interrupt::Planned | Interrupt::Keyboard | Interrupt::HangUp => UNHURRIED_STOP_TIMEOUT,
     }
 }
 
@@ -86,16 +105,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_sigterm_and_a_spot_notice_cut_a_slow_save_short() {
+        let is_unhurried =
+            |interrupt| PendingStop::new(interrupt, Outcome::Interrupted).can_take_long;
+        assert!(is_unhurried(Interrupt::Keyboard));
+        assert!(is_unhurried(Interrupt::HangUp));
+        assert!(!is_unhurried(Interrupt::Terminate));
+        assert!(!is_unhurried(Interrupt::SpotNotice));
+    }
+
+    #[test]
     fn first_sigterm_shortens_a_planned_stop_and_the_second_ends_it() {
-        let planned_deadline = Instant::now() + stop_timeout(Interrupt::Planned);
-        let mut stop = PendingStop {
-            interrupt: Interrupt::Planned,
-            deadline: planned_deadline,
-            outcome: Outcome::Interrupted,
-            scope: StopScope::Job,
-            can_take_long: true,
-        };
+        let mut stop = PendingStop::new(Interrupt::Planned, Outcome::Interrupted);
+        let planned_deadline = stop.deadline;
         assert!(!stop.hurry(Interrupt::Keyboard));
+        assert!(stop.hurry(Interrupt::HangUp));
+        assert_eq!(stop.deadline, planned_deadline);
         assert!(stop.hurry(Interrupt::Terminate));
         assert!(stop.deadline < planned_deadline);
         assert!(!stop.hurry(Interrupt::Terminate));
