@@ -9,18 +9,20 @@ impl JobSpec {
     /// unless the job [has a short last batch](Self::has_short_last_batch).
     #[must_use]
     pub fn has_equal_shards(&self) -> bool {
-        let asks_for_ranks = self.python.as_ref().is_some_and(PythonSpec::asks_for_ranks);
         self.training.drop_last
-            || asks_for_ranks
+            || self.asks_for_ranks()
             || self.has_sampler()
             || self.has_batches_of_trainer()
+    }
+
+    fn asks_for_ranks(&self) -> bool {
+        self.python.as_ref().is_some_and(PythonSpec::asks_for_ranks)
     }
 
     /// Whether the job takes the batches that its Trainer would. `python.main` alone does not imply
     /// that, since the order of a stored job's samples follows from its spec and must not change.
     fn has_batches_of_trainer(&self) -> bool {
-        let asks_for_ranks = self.python.as_ref().is_some_and(PythonSpec::asks_for_ranks);
-        self.runs_trainer_loop() && (self.training.short_last_batch || asks_for_ranks)
+        self.runs_trainer_loop() && (self.training.short_last_batch || self.asks_for_ranks())
     }
 
     /// Whether the plan covers all that a script's sampler draws, and not only its full batches.
