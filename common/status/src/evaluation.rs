@@ -73,7 +73,7 @@ impl Evaluation {
     #[must_use]
     pub fn accuracy(&self) -> Option<f64> {
         let counted = self.correct? as f64 / self.samples.max(1) as f64;
-        // A Trainer's validation data without a length counts as one sample, so the count of
+        // Stored evaluations of a Trainer's stream may have one sample, so that the count of
         // correct ones is only 0 or 1.
         let reported = self.results.iter().find(|metric| metric.name == ACCURACY);
         let reported = reported.and_then(|metric| metric.test);

@@ -218,7 +218,7 @@ impl ScriptEngine {
         // Every member has rank 0's state, and loads it into a rank that it has already built.
         let shard = self.loaded_shards.first().map_or(0, |shard| shard.0);
         Ok(match self.runner.step_metrics(shard)? {
-            Some(results) => (self.dataset.test_samples, results),
+            Some(results) => (self.runner.validated_samples(shard)?, results),
             None => (0, NamedValues::new()),
         })
     }

@@ -285,6 +285,16 @@ OPTIONS["callbacks"] += [callbacks.EarlyStopping("val_loss", patience=99)]
     assert group.step_metrics()["seen"] == (7 if devices == 1 else 8)
 
 
+def test_streamed_validation_reports_its_number_of_samples(project):
+    code = """
+class Stream(torch.utils.data.IterableDataset):
+    def __iter__(self):
+        return iter(samples(7, seed=1))
+Module.val_dataloader = lambda self: DataLoader(Stream(), 3)"""
+    group = Group(write(project, code, shards=2)).train(5)
+    assert group.validated_samples() == 7
+
+
 @pytest.mark.parametrize("devices", [1, 2])
 def test_long_validation_loader_that_selects_by_rank_covers_all_samples(project, devices):
     code = f"""

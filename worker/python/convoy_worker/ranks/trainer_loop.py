@@ -17,6 +17,7 @@ from convoy_worker.process.errors import explaining_memory, note_lack_of_memory
 from convoy_worker.ranks.evaluation import run_alone
 from convoy_worker.ranks.local_ranks import LocalRanks
 from convoy_worker.script import hook_files
+from convoy_worker.script.hooks import COUNTED_SAMPLES
 from convoy_worker.script.refusals import refuse_nothing
 from convoy_worker.script.terms import VALIDATION_MEMORY_CURE
 from convoy_worker.training.evaluation import as_number, standard_name
@@ -107,17 +108,29 @@ class TrainerLoopRunner(Runner):
         return list(as_metrics(metrics).items())
 
     def step_metrics(self, shard: int) -> list[tuple[str, float]] | None:
-        """Reads the metrics from the saved state, which is the same on every worker."""
-        assert self.script.step_metrics
-        local = self.ranks.get_as_rank_zero(shard)
-        with local.rank.activated():
-            reported = self.script.step_metrics(local.state.root)
+        reported = self.saved_metrics(shard)
         if reported is None:
             return None
         metrics = as_metrics(reported)
         require_ranking_metric(self.script, metrics)
         return list(metrics.items())
 
+    def validated_samples(self, shard: int) -> int:
+        """The number of samples that `step_metrics` has measured."""
+        counted = (self.saved_metrics(shard) or {}).get(COUNTED_SAMPLES)
+        return int(counted or self.script.step_validation_samples)
+
+    def saved_metrics(self, shard: int) -> dict[str, float] | None:
+        """Reads the metrics from the saved state, which is the same on every worker."""
+        assert self.script.step_metrics
+        local = self.ranks.get_as_rank_zero(shard)
+        with local.rank.activated():
+            return self.script.step_metrics(local.state.root)
+
 
 def as_metrics(reported: Mapping[str, Any]) -> dict[str, float]:
-    return {standard_name(str(name)): as_number(name, value) for name, value in reported.items()}
+    return {
+        standard_name(str(name)): as_number(name, value)
+        for name, value in reported.items()
+        if name != COUNTED_SAMPLES
+    }

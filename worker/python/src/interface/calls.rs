@@ -206,6 +206,7 @@ methods! {
         fn report_progress_to(link: Link);
         fn sample_metrics() -> NamedValues;
         fn step_metrics(shard: u32) -> Option<NamedValues>;
+        fn validated_samples(shard: u32) -> u64;
         fn last_failed_shard() -> Option<u32>;
         fn commit();
         fn skip();

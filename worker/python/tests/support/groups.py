@@ -120,6 +120,9 @@ class Worker:
         metrics = self.runner.step_metrics(next(iter(self.runner.ranks.built)))
         return metrics and dict(metrics)
 
+    def validated_samples(self):
+        return self.runner.validated_samples(next(iter(self.runner.ranks.built)))
+
     def save(self):
         return pack(self.runner.state_tensors("")).numpy()
 
@@ -244,6 +247,9 @@ class Group:
     def step_metrics(self):
         """What the validation in the latest step has measured, or None."""
         return self.workers[-1].call("step_metrics")
+
+    def validated_samples(self):
+        return self.workers[-1].call("validated_samples")
 
     def draws(self, epoch=0):
         """The keys of each data shard of an epoch, in the order of the steps."""

@@ -16,6 +16,7 @@ from convoy_worker.frameworks.hugging_face.recipe import metric_name
 from convoy_worker.frameworks.hugging_face.split_evaluation import SplitEvaluation
 from convoy_worker.patches import hugging_face as patches
 from convoy_worker.patches import replacing
+from convoy_worker.script.hooks import COUNTED_SAMPLES
 from convoy_worker.script.script import Script
 
 # The endings of the logged names whose values depend on the clock.
@@ -50,6 +51,7 @@ class Reporter:
 
     def evaluate(self, *arguments: Any, **options: Any) -> Any:
         """Only the loop calls `_evaluate`. A callback's own evaluation counts as logged values."""
+        self.evaluation.samples = 0
         self.metrics = self.original_evaluate(*arguments, **options)
         return self.metrics
 
@@ -89,7 +91,10 @@ class Reporter:
     def step_metrics(self) -> dict[str, float] | None:
         if self.metrics is None:
             return None
-        return {metric_name(name): float(value) for name, value in results(self.metrics).items()}
+        metrics = {metric_name(name): float(value) for name, value in results(self.metrics).items()}
+        if self.script.has_uncounted_validation:
+            metrics[COUNTED_SAMPLES] = self.evaluation.samples
+        return metrics
 
     def step_values(self, ends_epoch: bool) -> dict[str, Any]:
         """The values for Convoy's training curves, without the metrics that it records anyway."""

@@ -68,10 +68,18 @@ class SplitEvaluation:
         # Set while the loop runs only to find the names of the metrics.
         self.is_sample = False
         self.is_in_callback = False
+        # The samples that the loop's latest evaluation has measured, in all its datasets.
+        self.samples = 0
         # This comes last, since it would count as an overridden method.
         self.original = patches.replace_in(trainer, patches.EVALUATION_LOOP, self)
 
     def __call__(self, dataloader: Any, *arguments: Any, **options: Any) -> Any:
+        output = self.evaluate(dataloader, *arguments, **options)
+        if not self.is_in_callback:
+            self.samples += getattr(output, "num_samples", None) or 0
+        return output
+
+    def evaluate(self, dataloader: Any, *arguments: Any, **options: Any) -> Any:
         self.script.note_validation_batch()
         self.seeder.seed("evaluation")
         if is_dispatched(dataloader):
@@ -129,7 +137,11 @@ class SplitEvaluation:
                 replay, description, prediction_loss_only, ignore_keys, metric_key_prefix
             )
         trainer.callback_handler.eval_dataloader = dataloader
-        return output
+        if not is_dispatched(dataloader):
+            return output
+        # The Trainer has estimated the samples of the stream from the length of the replay.
+        samples = sum(prediction.samples or 0 for prediction in replay.predictions)
+        return output._replace(num_samples=samples)
 
     def predict_all(
         self, dataloader: Any, max_batches: int | None, predict: Callable[[Any], Any]

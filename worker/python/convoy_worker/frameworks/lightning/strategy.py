@@ -52,7 +52,7 @@ class RankStrategy(ParallelStrategy):
     # The rank's `TrainerLoop` sets these.
     gradients: Gradients
     after_training_step: Callable[[Any], None]
-    before_validation_step: Callable[[], None]
+    before_validation_step: Callable[[Any], None]
     loss_weight = 1.0
 
     def attach(self, trainer: Any, hardware: Hardware, precision_plugin: Any) -> None:
@@ -125,9 +125,9 @@ class RankStrategy(ParallelStrategy):
         self.after_training_step(output)
         return output
 
-    def validation_step(self, *arguments: Any, **options: Any) -> Any:
-        self.before_validation_step()
-        return super().validation_step(*arguments, **options)
+    def validation_step(self, batch: Any, *arguments: Any, **options: Any) -> Any:
+        self.before_validation_step(batch)
+        return super().validation_step(batch, *arguments, **options)
 
     @contextlib.contextmanager
     def block_backward_sync(self) -> Iterator[None]:

@@ -2,17 +2,19 @@
 
 import contextlib
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import torch.distributed as dist
 from torch import Tensor
+from torch.utils._pytree import tree_leaves
 
 from convoy_worker.distributed.rank import Rank
 from convoy_worker.frameworks.lightning.names import metric_name
 from convoy_worker.frameworks.lightning.state import find_metrics, forget_validation
 from convoy_worker.frameworks.lightning.strategy import exchanging_logs
 from convoy_worker.patches import replacing
+from convoy_worker.script.hooks import COUNTED_SAMPLES
 from convoy_worker.script.script import Script
 
 # The batches of each loader in a validation that only shows which metrics there are.
@@ -32,6 +34,8 @@ class Validation:
         # The torchmetrics objects that this validation has updated.
         self.updated: list[Any] = []
         self.has_batches = False
+        # The samples that this rank has validated in the current step, if the data has no length.
+        self.samples = 0
 
     def loaders(self) -> list[Any]:
         combined = self.loop._combined_loader
@@ -62,7 +66,7 @@ class Validation:
             self.open_loaders()
             yield
 
-    def before_batch(self) -> None:
+    def before_batch(self, batch: Any) -> None:
         if self.trainer.sanity_checking:
             return
         self.script.note_validation_batch()
@@ -70,6 +74,8 @@ class Validation:
             # As in DDP, this follows the hooks that may swap in an average of the weights.
             self.trainer.strategy.share_buffers()
         self.has_batches = True
+        if self.script.has_uncounted_validation:
+            self.samples += batch_size(batch)
 
     @contextlib.contextmanager
     def watching(self, is_short: bool) -> Iterator[None]:
@@ -111,6 +117,7 @@ class Validation:
     def take_metrics(self, ends_epoch: bool) -> dict[str, float] | None:
         """The step's metrics, or None if it has none."""
         names, self.names = self.names, None
+        samples, self.samples = self.samples, 0
         self.updated = []
         if names is None and (self.trainer.enable_validation or not ends_epoch):
             return None
@@ -121,6 +128,8 @@ class Validation:
             value = values.get(name)
             if isinstance(value, Tensor) and value.numel() == 1:
                 metrics[metric_name(name)] = float(value)
+        if samples:
+            metrics[COUNTED_SAMPLES] = samples
         return metrics
 
     def sample_metrics(self) -> dict[str, float]:
@@ -132,6 +141,14 @@ class Validation:
             self.trainer.training = True
         placeholder = {metric_name(self.monitor): 0.0} if self.monitor else {}
         return placeholder | (self.take_metrics(ends_epoch=True) or {})
+
+
+def batch_size(batch: Any) -> int:
+    """The length of the first tensor or array in `batch`, or 1 if it has none."""
+    for leaf in tree_leaves(dict(batch) if isinstance(batch, Mapping) else batch):
+        if getattr(leaf, "ndim", 0):
+            return len(leaf)
+    return 1
 
 
 def merge_training_results(trainer: Any) -> None:
