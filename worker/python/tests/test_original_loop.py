@@ -45,3 +45,10 @@ def test_short_step_of_accumulated_batches_is_refused(project, samples, is_refus
     project.set(python={"parameters": {"samples": samples}})
     assert ("short_last_step" in project.refusal()) == is_refused
     assert project.set(training={"drop_last": True}).refusal() == ""
+
+
+def test_accumulated_batches_that_the_spec_joins_are_refused_with_a_cure_that_works(project):
+    project.tiny("ACCUM_STEPS, BATCH_SIZE = 4, 4")
+    project.set(training={"global_batch": 16, "data_shards": 1})
+    assert "training.data_shards = 4" in project.refusal()
+    assert project.set(training={"data_shards": 4}).refusal() == ""

@@ -3,13 +3,14 @@ would.
 """
 
 import ast
+import math
 import re
 
 from torch.utils.data import DataLoader
 
 from convoy_worker.script.call_graph import CallGraph, mentions, name_of
 from convoy_worker.script.script import Script
-from convoy_worker.script.stated_batch import states_accumulation
+from convoy_worker.script.stated_batch import stated_loader_batch, states_accumulation
 
 HELD_OUT_NAME = re.compile(r"(?<![a-z])(val|test|eval|dev(?!ice))", re.IGNORECASE)
 # None stands for `**options`.
@@ -19,8 +20,25 @@ ORDER_KEYWORDS = ("shuffle", "sampler", "batch_sampler", None)
 def refuse_other_batches(script: Script, dataset: object, samples: int) -> None:
     """`dataset` is None unless the script has its own. `samples` are those of a pass over it."""
     if dataset is not None and not script.runs_trainer_loop:
+        refuse_joined_accumulation(script)
         refuse_short_accumulation(script, samples)
         refuse_shuffling(script, dataset)
+
+
+def refuse_joined_accumulation(script: Script) -> None:
+    """In the "loss" form, each accumulated batch must be a data shard."""
+    size = stated_loader_batch(script)
+    if script.form != "loss" or size is None or not states_accumulation(script):
+        return
+    global_batch = script.training["global_batch"]
+    shard_size = global_batch / script.training["data_shards"]
+    if shard_size > size:
+        script.refuse_unless_accepted(
+            "joined_batches",
+            f"the script accumulates batches of {size}, but the model gets {shard_size:g} samples "
+            "at a time, which affects BatchNorm and a loss that compares samples",
+            f"to accumulate, set training.data_shards = {math.ceil(global_batch / size)}",
+        )
 
 
 def refuse_short_accumulation(script: Script, samples: int) -> None:
