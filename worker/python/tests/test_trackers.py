@@ -13,7 +13,7 @@ WANDB_CALLS = """
 import wandb
 def note(*_, **__):
     wandb.log({"direct": 3.0, "sample": wandb.Image(torch.ones(4, 4, 3).byte().numpy())})
-    wandb.run.log({"of_run": torch.tensor(2.0), "table": wandb.Table(["a"], [[1]])}, commit=False)
+    wandb.run.log({"of_run": torch.tensor(2.0)}, commit=False)
     wandb.summary["best"] = 1
 """
 MLFLOW_CALLS = """
@@ -97,6 +97,11 @@ def customize(options):
     [
         ("", "trainer.logger.experiment.log_artifact('train.py')"),
         pytest.param("import wandb; wandb.init()", "wandb.save('train.py')", marks=NEEDS_WANDB),
+        pytest.param(
+            "import wandb; wandb.init(); table = wandb.Table(['a'], [[1]])",
+            "wandb.log({'table': table})",
+            marks=NEEDS_WANDB,
+        ),
         pytest.param("import mlflow", "mlflow.log_artifact('train.py')", marks=NEEDS_MLFLOW),
     ],
 )

@@ -31,6 +31,7 @@ STEP_HOOK = re.compile(
 UPLOAD_CALL = re.compile(
     r"(.*\.)?(wandb|mlflow|experiment)(\.\w+)?\."
     rf"({'|'.join(map(re.escape, UPLOAD_METHODS))}|link_model|save)"
+    r"|wandb\.(Audio|Histogram|Html|Object3D|Plotly|Table|Video|plot\.\w+)"
 )
 
 
@@ -59,13 +60,19 @@ class StepLog:
             del StepLog.by_rank[rank]
 
     def add(self, name: object, value: Any) -> None:
-        """Ignores what is neither a number nor one of W&B's images, or a list of those."""
+        """Takes numbers and W&B's images, refuses its other media, and ignores the rest."""
         if isinstance(value, Real) or (isinstance(value, Tensor) and value.numel() == 1):
             if name not in COUNTERS:
                 self.values[str(name)] = value.detach() if isinstance(value, Tensor) else value
             return
         items = value if isinstance(value, list) else [value]
-        pictures = [item.image for item in items if getattr(item, "_log_type", "") == "image-file"]
+        pictures = []
+        for item in items:
+            media_type = getattr(item, "_log_type", None)
+            if media_type == "image-file":
+                pictures.append(item.image)
+            elif media_type:
+                note_upload(f"wandb.{type(item).__name__}")
         if pictures:
             self.add_image(name, pictures)
 
