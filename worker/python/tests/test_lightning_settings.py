@@ -17,6 +17,9 @@ REFUSED = {
     "max_time": "OPTIONS['max_time'] = '00:01:00:00'",
     "reload_dataloaders_every_n_epochs": "OPTIONS['reload_dataloaders_every_n_epochs'] = 1",
     "LearningRateFinder": "OPTIONS['callbacks'] += [callbacks.LearningRateFinder()]",
+    "save_steps": (
+        "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(save_top_k=-1, every_n_train_steps=6)]"
+    ),
     "worker_init_fn": (
         "Module.train_dataloader = lambda self: DataLoader(samples(20, 0), 4, worker_init_fn=print)"
     ),
@@ -55,6 +58,9 @@ LENGTHS = {
     },
     "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(monitor='seen', save_top_k=17)]": {
         "keep_every": 1
+    },
+    "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(save_top_k=-1, every_n_train_steps=10)]": {
+        "keep_every": 2
     },
     "pl.seed_everything(7)": {"seed": 7},
     "OPTIONS['fast_dev_run'] = 2": {"epochs": 1},

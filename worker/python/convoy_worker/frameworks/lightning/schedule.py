@@ -155,11 +155,12 @@ class Schedule:
             draws = self.draws_per_pass() or batch_count(sampler_of(self.loader))
             recipe.declare_last_batch(draws or len(self.loader.dataset), self.batches_per_shard)
         job = self.on_devices(recipe.job_devices(size, self.batches_per_step, self.devices))
+        interval = job.validation_interval()
         if self.trainer.max_epochs == self.trainer.max_steps == -1:
-            recipe.leave_length_open(job.steps_per_pass, job.validation_interval())
+            recipe.leave_length_open(job.steps_per_pass, interval)
         else:
-            recipe.declare_length(job.steps, job.steps_per_pass, job.validation_interval())
-        callbacks.declare_checkpoints(recipe, self.trainer)
+            recipe.declare_length(job.steps, job.steps_per_pass, interval)
+        callbacks.declare_checkpoints(recipe, self.trainer, interval or job.steps_per_pass)
 
     def on_devices(self, devices: int) -> "Schedule":
         """The schedule with which this many devices take the same samples in each pass."""
