@@ -143,11 +143,11 @@ def report_resumption(script: Script, trainer: Any, schedule: Schedule) -> None:
         f"the job continues from the Trainer's step {schedule.first_step} with a new pass over the "
         "data. Convoy counts the steps from there"
     )
-    if script.has_sampler and schedule.first_step % schedule.steps_per_pass:
+    if schedule.first_step % schedule.steps_per_pass and not trainer.args.ignore_data_skip:
         script.refuse_unless_accepted(
             "resume_from_checkpoint",
-            f"the checkpoint's step {schedule.first_step} is within an epoch, but the sampler's "
-            "order starts from its beginning",
+            f"the checkpoint's step {schedule.first_step} is within an epoch, but the job starts a "
+            "new pass, so it repeats some samples and leaves out others",
             "or resume from a checkpoint that was saved at the end of an epoch",
         )
     if evaluates(trainer) and schedule.starts_between_evaluations():
@@ -218,14 +218,13 @@ def suggest_kept_checkpoints(script: Script, arguments: Any, schedule: Schedule)
 
 
 def report_unsaved_steps(script: Script, arguments: Any, interval: int, epoch_steps: int) -> None:
-    if arguments.save_strategy == "steps" and arguments.save_steps == DEFAULT_SAVE_STEPS:
-        return
     problem = (
         f"the Trainer saves every {interval} steps, but the job keeps checkpoints only at "
         f"multiples of {epoch_steps}"
     )
+    is_default = arguments.save_strategy == "steps" and arguments.save_steps == DEFAULT_SAVE_STEPS
     # A script that keeps only its latest few saves them for a restart, which Convoy replaces.
-    if 0 < (arguments.save_total_limit or 0) <= DEFAULT_KEPT_CHECKPOINTS:
+    if is_default or 0 < (arguments.save_total_limit or 0) <= DEFAULT_KEPT_CHECKPOINTS:
         script.notes.append(problem)
         return
     script.refuse_unless_accepted(
