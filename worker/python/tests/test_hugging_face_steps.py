@@ -210,6 +210,12 @@ options["kind"] = Predicting
 """
 
 
+@pytest.mark.parametrize("shards", [1, 2])
+def test_streamed_validation_reports_its_number_of_samples(project, shards):
+    group = Group(write(project, STREAMED_VALIDATION, shards=shards)).train(3)
+    assert group.validated_samples() == 7
+
+
 def test_ranks_divide_a_streamed_validation_and_get_the_metrics_of_the_trainer(project):
     assert_trains_as_its_trainer(write(project, STREAMED_VALIDATION))
     sizes = [Path(f"data/predicted-{rank}").read_text().split() for rank in range(2)]
@@ -255,11 +261,11 @@ def test_job_continues_from_a_checkpoint_of_the_trainer(project):
     assert "but the spec" not in assert_trains_as_its_trainer(project, steps=6).refusal()
 
 
-def test_checkpoint_from_within_an_epoch_is_refused_for_a_sampler_and_evaluations(project):
+def test_checkpoint_from_within_an_epoch_is_refused_for_its_samples_and_evaluations(project):
     run_trainer(write(project, save_strategy="steps", save_steps=4))
-    write(project, resume_from_checkpoint="data/out/checkpoint-4").set(python={"sampler": True})
+    write(project, resume_from_checkpoint="data/out/checkpoint-4")
     refusals = Worker(project.spec, None).runner.script.refusals.found
-    assert_contains(" ".join(refusals["resume_from_checkpoint"]), "sampler", "two evaluations")
+    assert_contains(" ".join(refusals["resume_from_checkpoint"]), "new pass", "two evaluations")
 
 
 def test_evaluations_follow_the_spec_where_it_differs_from_the_trainer(project):
@@ -520,6 +526,11 @@ options["callbacks"].append(Backup())
     [
         ("arguments.learning_rate *= arguments.world_size", 16, ["world_size"]),
         ("devices = torch.distributed.get_world_size()", 16, ["world_size"]),
+        ("import os; devices = int(os.environ.get('WORLD_SIZE', 1))", 16, ["world_size"]),
+        ("import os; devices = os.getenv('WORLD_SIZE', 1)", 16, ["world_size"]),
+        ("import os; is_distributed = os.getenv('WORLD_SIZE') is not None", 16, []),
+        ("import os; is_distributed = int(os.getenv('WORLD_SIZE', '1')) > 1", 16, []),
+        ("import os; is_distributed = 'WORLD_SIZE' in os.environ", 16, []),
         ("arguments.learning_rate *= arguments.world_size", 8, []),
         ("print(4 * arguments.world_size)", 16, []),
         ("is_distributed = arguments.world_size > 1", 16, []),
@@ -528,5 +539,20 @@ options["callbacks"].append(Backup())
 def test_early_world_size_is_refused_if_the_job_has_more_devices(
     project, line, global_batch, refused
 ):
-    write(project).insert_before("    customize(options)", f"    {line}")
+    write(project, 'options["callbacks"] = []')
+    project.insert_before("    customize(options)", f"    {line}")
     assert refused_features(project.set(training={"global_batch": global_batch})) == refused
+
+
+def test_world_size_in_a_callback_is_refused_with_a_cure_that_works(project):
+    code = """
+class Counting(transformers.TrainerCallback):
+    def on_step_end(self, args, state, control, **_):
+        assert args.world_size == 2
+options["callbacks"] = [Counting()]
+"""
+    write(project, code).set(training={"global_batch": 16})
+    assert "args.world_size is 1 in: Counting" in Group(project).refusal()
+    cured = code.replace("args.world_size", "torch.distributed.get_world_size()")
+    write(project, cured).set(training={"global_batch": 16})
+    assert "world_size" not in Group(project).train(1).refusal()

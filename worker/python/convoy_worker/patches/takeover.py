@@ -21,6 +21,12 @@ WORLD_BEFORE_TRAINING = Patch(
     ("get_world_size",),
     is_optional=True,
 )
+WORLD_VARIABLE = Patch(
+    versions.PYTHON,
+    "Notes where the script reads WORLD_SIZE before it trains, since that is not set.",
+    ("os",),
+    ("_Environ.__getitem__",),
+)
 HUGGING_FACE_WORLD = Patch(
     versions.TRANSFORMERS,
     "Notes where the script reads this before it trains, since it gets 1 there.",

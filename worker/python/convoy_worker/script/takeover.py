@@ -8,6 +8,7 @@ import contextlib
 import functools
 import linecache
 import logging
+import os
 import re
 import sys
 from abc import ABC, abstractmethod
@@ -45,7 +46,13 @@ STARTING_CALLS = {
 # A line that reads the world size is harmless if it prints, or if it compares or selects samples
 # without scaling anything.
 PRINTING_LINE = re.compile(r"""\s*(print\(|[\w.]+\.(debug|info|print|warning)\(|\+? ?f["'])""")
-SELECTING_LINE = re.compile(r"[^*/]*(world_size(\(\))? *[<>=!]=? *\d|rank|num_replicas)[^*/]*")
+SELECTING_LINE = re.compile(
+    r"[^*/]*((world_size(\(\))?|WORLD_SIZE.*\)) *[<>=!]=? *\d|rank|num_replicas)[^*/]*"
+)
+# Other lines only ask whether the variable WORLD_SIZE is set.
+COUNTING_LINE = re.compile(r".*\bint\(|[^=]*= *os\.(environ|getenv).*[\])]\s*$")
+# The modules whose functions lie between `os.environ` and the code that reads it.
+ENVIRONMENT_MODULES = ("os", "collections.abc", "_collections_abc")
 LOGGER_FILES = ("*.yaml", "events.out.*", "metrics.csv", "checkpoints/*.ckpt")
 SEARCH_CURES = {
     "hyperparameter_search": "call train() instead, and try the values with `convoy sweep`",
@@ -251,6 +258,7 @@ class Takeover(Interception):
         if self.is_main:
             trackers.install()
             self.apply(patches.WORLD_BEFORE_TRAINING, self.one_for_job_code)
+            self.apply(patches.WORLD_VARIABLE, self.noting_world_variable)
         super().run(execute_script)
 
     def one_for_job_code(self, get_world_size: Callable[..., int]) -> Callable[..., int]:
@@ -260,6 +268,18 @@ class Takeover(Interception):
             return get_world_size(*arguments, **options)
 
         return world_size
+
+    def noting_world_variable(self, read: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
+        def note_and_read(environment: Any, name: Any) -> Any:
+            if environment is os.environ and name == "WORLD_SIZE":
+                caller = sys._getframe(1)
+                while caller.f_back and caller.f_globals.get("__name__") in ENVIRONMENT_MODULES:
+                    caller = caller.f_back
+                if COUNTING_LINE.match(source_line(caller)):
+                    self.note_world_size(caller)
+            return read(environment, name)
+
+        return note_and_read
 
     def noting_world_size(self, _name: str, original: Any) -> property:
         def world_size(owner: object) -> Any:
@@ -274,7 +294,7 @@ class Takeover(Interception):
         # The script may have imported `get_world_size` by name, and call it in a step.
         if self.is_stopped or Job.script is None or not is_job_code(file, Job.script):
             return False
-        text = linecache.getline(file, caller.f_lineno)
+        text = source_line(caller)
         if not (PRINTING_LINE.match(text) or SELECTING_LINE.fullmatch(text)):
             self.world_size_lines.append(self.calling_line())
         return True
@@ -290,6 +310,10 @@ class Takeover(Interception):
             self.stop(error)
 
         return refuse
+
+
+def source_line(frame: FrameType) -> str:
+    return linecache.getline(frame.f_code.co_filename, frame.f_lineno)
 
 
 def is_not_about_process_group(record: logging.LogRecord) -> bool:

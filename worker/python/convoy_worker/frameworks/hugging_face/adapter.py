@@ -29,7 +29,10 @@ from convoy_worker.frameworks.hugging_face.recipe import (
     evaluates,
     read_schedule,
 )
-from convoy_worker.frameworks.hugging_face.unsupported import report_unsupported
+from convoy_worker.frameworks.hugging_face.unsupported import (
+    refuse_world_size_in_callbacks,
+    report_unsupported,
+)
 from convoy_worker.frameworks.recipe import Recipe, batch_count, sampler_of
 from convoy_worker.process.needed_keys import need
 from convoy_worker.script.script import Script
@@ -57,6 +60,8 @@ def adapt(script: Script, call: TrainerCall) -> None:
     declare_recipe(recipe, trainer, loader, read_schedule(recipe, call, loader, devices))
     apply_spec(recipe, trainer)
     report_unsupported(script, call)
+    if devices > 1:
+        refuse_world_size_in_callbacks(script, trainer, devices)
     script.functions["setup"] = RankSetup(script, call, schedule).setup
     script.functions["step"] = lambda state, batches, progress: state["loop"].step(
         batches, progress

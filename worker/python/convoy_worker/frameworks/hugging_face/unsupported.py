@@ -57,9 +57,30 @@ def report_unsupported(script: Script, call: TrainerCall) -> None:
 
 def only_stops_epochs(callback: object) -> bool:
     """Guesses from the names in its methods. A step finds the remaining cases when they occur."""
-    methods = [getattr(callback, event) for event in training_events(callback)]
-    names = [method.__code__.co_names for method in methods if hasattr(method, "__code__")]
+    names = names_in_events(callback)
     return any("should_epoch_stop" in used and "should_training_stop" not in used for used in names)
+
+
+def names_in_events(callback: object) -> list[tuple[str, ...]]:
+    """The attributes and globals that each of the callback's methods for training uses."""
+    methods = [getattr(callback, event) for event in training_events(callback)]
+    return [method.__code__.co_names for method in methods if hasattr(method, "__code__")]
+
+
+def reads_world_size(callback: object) -> bool:
+    """A callback that asks torch for it may keep the answer in an attribute of that name."""
+    names = set(itertools.chain(*names_in_events(callback)))
+    return "world_size" in names and "get_world_size" not in names
+
+
+def refuse_world_size_in_callbacks(script: Script, trainer: Any, devices: int) -> None:
+    readers = list(filter(reads_world_size, running_callbacks(trainer)))
+    script.refuse_all(
+        "world_size",
+        f"the job trains like {devices} devices, but args.world_size is 1 in",
+        class_names(readers),
+        "use torch.distributed.get_world_size() there",
+    )
 
 
 def warn_of_ignored_code(script: Script, trainer: Any) -> None:
