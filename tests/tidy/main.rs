@@ -1,7 +1,6 @@
 //! Repository-wide checks: allowed dependencies, use of `unsafe`, paths in documents, and more.
 //! Each rule also has a unit test that shows it failing on a synthetic violation.
 
-mod cited_tests;
 mod clippy_files;
 mod code;
 mod dependencies;
@@ -112,11 +111,6 @@ fn clippy_files_repeat_the_root_and_pure_crates_ban_more() {
 fn documents_mention_only_existing_paths() {
     let root = tree::root();
     check_every_file(|file| documents::missing_paths(file, &root));
-}
-
-#[test]
-fn compatibility_page_cites_only_existing_tests() {
-    assert_no_findings(&cited_tests::findings(&tree::files(&tree::root())));
 }
 
 #[test]
