@@ -8,7 +8,8 @@ import { chromium } from 'playwright-core';
 import { capturePointerOnPress } from './click.js';
 import { recordPage } from './page_log.js';
 
-const NAMES = ['chromium', 'chromium-browser', 'google-chrome', 'google-chrome-stable'];
+/** The fastest comes first. */
+const NAMES = ['chromium-headless-shell', 'chromium', 'chromium-browser', 'google-chrome', 'google-chrome-stable'];
 
 /**
  * The limit of each wait, which only ends a test that hangs. Playwright's own 30 s are too few: beside
@@ -19,11 +20,11 @@ const WAIT_TIMEOUT_MS = 300_000;
 /** The widths that pages are made for, in CSS pixels. */
 export const SIZES = { narrow: { width: 360, height: 780 }, wide: { width: 1440, height: 900 } };
 
-/** The browser that CONVOY_CHROMIUM names, or the first on PATH. */
+/** The browser that CONVOY_CHROMIUM names, or the first of `NAMES` on PATH. */
 export function launch() {
   const folders = (process.env.PATH ?? '').split(delimiter);
-  const found = process.env.CONVOY_CHROMIUM ?? folders.flatMap((folder) => NAMES.map((name) => join(folder, name))).find(isProgram);
-  if (!found) throw new Error('there is no Chromium on PATH: install Debian\'s package chromium, or name one in CONVOY_CHROMIUM');
+  const found = process.env.CONVOY_CHROMIUM ?? NAMES.flatMap((name) => folders.map((folder) => join(folder, name))).find(isProgram);
+  if (!found) throw new Error('there is no Chromium on PATH: install Debian\'s package chromium-headless-shell, or name one in CONVOY_CHROMIUM');
   return chromium.launch({ executablePath: found, args: ['--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-first-run'] });
 }
 

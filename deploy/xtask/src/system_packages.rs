@@ -66,8 +66,10 @@ pub(crate) fn ensure_namespace_tools() -> Result<StepOutcome> {
 pub(crate) fn ensure_chromium() -> Result<StepOutcome> {
     install_missing(&[Program {
         name: "Chromium",
-        package: "chromium",
+        // The tests take a third of the time that they take in the whole browser.
+        package: "chromium-headless-shell",
         is_installed: env::var_os("CONVOY_CHROMIUM").is_some()
+            || commands::succeeds("chromium-headless-shell", &["--version"])
             || commands::succeeds("chromium", &["--version"]),
     }])
 }
