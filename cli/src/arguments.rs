@@ -116,7 +116,7 @@ pub(crate) enum Command {
     Exec(ExecArguments),
     /// Run a torchrun command line on a cluster, unchanged.
     Torchrun(TorchrunArguments),
-    /// List the running, queued and paused jobs of a cluster.
+    /// List the running, queued and paused jobs.
     Ps(PsArguments),
     /// List the nodes of a cluster with their workers.
     Nodes(NodesArguments),
@@ -162,7 +162,7 @@ pub(crate) enum Command {
     Prune(PruneArguments),
     /// Run the rest of a Trainer script, after its job has finished.
     Finish(FinishArguments),
-    /// Download a job's model or output files from a cluster.
+    /// Download a job's model or output files.
     Fetch(FetchArguments),
     /// Run a trained model on images.
     Predict(PredictArguments),
