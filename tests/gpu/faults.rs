@@ -84,7 +84,8 @@ static FAULT_FREE_RESULT: LazyLock<(String, f64)> =
 const FAILING_COLLECTIVE: u32 = 13;
 
 #[test]
-fn hanging_or_failing_collective_does_not_change_the_result() {
+#[ignore = "over ten seconds"]
+fn long_hanging_or_failing_collective_does_not_change_the_result() {
     for fault in [CollectiveFault::Hangs, CollectiveFault::AsyncError] {
         let stand_in = StandIn::new().fail_collective_once(FAILING_COLLECTIVE, fault);
         let Some(gpus) = Gpus::stand_in(stand_in.aborts_corrupt_peers()) else {

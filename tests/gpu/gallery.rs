@@ -105,7 +105,8 @@ fn shell(folder: &Path, script: &str) {
 }
 
 #[test]
-fn detector_has_the_same_weights_and_metrics_on_one_and_two_gpus() {
+#[ignore = "over ten seconds"]
+fn long_detector_has_the_same_weights_and_metrics_on_one_and_two_gpus() {
     let workers = 2;
     let gpus = Gpus::for_workers(workers);
     if let Some(example) = Example::copy("detection") {

@@ -96,7 +96,8 @@ fn wait_for_workers(node: &SharedNode, job: &str, count: u64) -> (Vec<Sandboxed>
 }
 
 #[test]
-fn sandboxed_workers_have_only_their_own_gpu_and_compute_the_same_bits() {
+#[ignore = "over ten seconds"]
+fn long_sandboxed_workers_have_only_their_own_gpu_and_compute_the_same_bits() {
     let folder = TestFolder::new_in("/var/tmp".as_ref());
     let [config, topology] = ["nccl.conf", "topology.xml"].map(|name| folder.path().join(name));
     fs::write(&config, format!("NCCL_TOPO_FILE={}\n", topology.display())).unwrap();

@@ -114,7 +114,8 @@ fn assert_staged_run_survives(gpus: &Gpus, bench: &TestBench, phrase: &str, faul
 }
 
 #[test]
-fn oversized_network_is_rejected_on_one_gpu_and_trains_exactly_on_two_despite_a_kill() {
+#[ignore = "over ten seconds"]
+fn long_oversized_network_is_rejected_on_one_gpu_and_trains_exactly_on_two_despite_a_kill() {
     let Some(small_gpus) = Gpus::stand_in(StandIn::new().memory_bytes(DEVICE_BYTES)) else {
         return;
     };

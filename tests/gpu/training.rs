@@ -48,7 +48,8 @@ fn accuracy(summary: &Value) -> f64 {
 }
 
 #[test]
-fn gpu_accuracy_matches_cpu_in_every_precision() {
+#[ignore = "over ten seconds"]
+fn long_gpu_accuracy_matches_cpu_in_every_precision() {
     let Some(gpus) = Gpus::at_least(1) else {
         return;
     };

@@ -44,7 +44,8 @@ fn dimensions(folder: &Path, name: &str) -> (u32, u32) {
 }
 
 #[test]
-fn detector_is_bit_identical_after_a_kill_and_writes_coco_in_original_coordinates() {
+#[ignore = "half a minute"]
+fn long_detector_is_bit_identical_after_a_kill_and_writes_coco_in_original_coordinates() {
     let (bench, _) = train_and_compare_after_kill(TaskName::Detection);
     let portrait_image = "shapes/test/images/3.png";
     let arguments = format!("{portrait_image} --min-score 0 --draw drawn -o coco");

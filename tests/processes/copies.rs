@@ -63,7 +63,8 @@ fn single_node_job_survives_node_loss_and_loses_no_step_in_a_drain() {
 }
 
 #[test]
-fn pause_loses_no_step_and_cancelled_job_can_be_resumed() {
+#[ignore = "half a minute"]
+fn long_pause_loses_no_step_and_cancelled_job_can_be_resumed() {
     let training = TrainingJob::start_with_private_folders(JobShape::new(2, 5));
     training.run_cli(&["pause", "tiny-1", "--reason", "others are in a hurry"]);
     let wait_for_state = |state| {

@@ -49,7 +49,8 @@ fn has_finished(job: &Value) -> bool {
 }
 
 #[test]
-fn ended_job_keeps_its_uploads_losses_and_outputs_through_two_drains() {
+#[ignore = "over ten seconds"]
+fn long_ended_job_keeps_its_uploads_losses_and_outputs_through_two_drains() {
     let mut site = start_site(&["a"], 2);
     site.convoy("submit photos.toml --workers 1").unwrap();
     site.wait_for_job("photos-1", "the end", has_finished);

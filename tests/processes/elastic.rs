@@ -21,7 +21,8 @@ fn start(workers: u32) -> TrainingJob {
 }
 
 #[test]
-fn job_survives_the_loss_of_two_workers_at_once() {
+#[ignore = "half a minute"]
+fn long_job_survives_the_loss_of_two_workers_at_once() {
     let training = start(WORKERS);
     let processes = training.worker_processes();
     let (victims, survivor) = processes.split_at(2);
@@ -35,7 +36,8 @@ fn job_survives_the_loss_of_two_workers_at_once() {
 }
 
 #[test]
-fn job_with_a_custom_network_survives_the_loss_of_a_worker() {
+#[ignore = "half a minute"]
+fn long_job_with_a_custom_network_survives_the_loss_of_a_worker() {
     let training = TrainingJob::start(JobShape {
         network: Network::Custom,
         ..JobShape::new(2, 5)
@@ -79,7 +81,8 @@ fn job_that_loses_its_only_worker_reports_why_and_restores_an_intact_checkpoint(
 }
 
 #[test]
-fn job_whose_only_node_is_drained_continues_elsewhere_without_losing_a_step() {
+#[ignore = "half a minute"]
+fn long_job_whose_only_node_is_drained_continues_elsewhere_without_losing_a_step() {
     let mut training = start(2);
     let old_processes = training.worker_processes();
     let first = training.add_node();
@@ -131,7 +134,8 @@ fn run_that_was_interrupted_is_resumed_without_a_lost_step() {
 }
 
 #[test]
-fn run_resumes_after_its_project_folder_is_moved() {
+#[ignore = "half a minute"]
+fn long_run_resumes_after_its_project_folder_is_moved() {
     let (bench, _) = bench(5, EPOCHS);
     let [old, new] = ["old", "new"].map(|name| bench.folder.path().join(name));
     fs::create_dir(&old).unwrap();
@@ -178,7 +182,8 @@ fn terminate_all(run: &Run) {
 }
 
 #[test]
-fn resume_or_start_first_starts_then_resumes_then_does_nothing() {
+#[ignore = "half a minute"]
+fn long_resume_or_start_first_starts_then_resumes_then_does_nothing() {
     let (bench, _) = bench(5, EPOCHS);
     let spec = bench.folder.path().join(SPEC_FILE);
     let run = || bench.run(&spec, 2, &["--resume-or-start"]);
@@ -213,7 +218,8 @@ fn resume_or_start_first_starts_then_resumes_then_does_nothing() {
 }
 
 #[test]
-fn run_that_was_killed_is_resumed_with_fewer_workers_and_ends_with_the_same_bytes() {
+#[ignore = "half a minute"]
+fn long_run_that_was_killed_is_resumed_with_fewer_workers_and_ends_with_the_same_bytes() {
     let (bench, _) = bench(5, EPOCHS);
     let spec = bench.folder.path().join(SPEC_FILE);
     let run = bench.run(&spec, 2, &[]);

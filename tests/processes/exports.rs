@@ -23,7 +23,8 @@ fn python() -> Option<String> {
 }
 
 #[test]
-fn classifier_exports_to_onnx_and_incompatible_flags_are_rejected() {
+#[ignore = "half a minute"]
+fn long_classifier_exports_to_onnx_and_incompatible_flags_are_rejected() {
     let Some(python) = python() else { return };
     let bench = TestBench::new();
     let _ = bench.spec(1, |spec| spec);
@@ -72,7 +73,8 @@ fn environment_without_a_library_is_told_to_install_it_without_replacing_torch()
 }
 
 #[test]
-fn model_whose_image_processor_cannot_be_imported_gets_no_default_normalisation() {
+#[ignore = "over ten seconds"]
+fn long_model_whose_image_processor_cannot_be_imported_gets_no_default_normalisation() {
     let transformers = "
 from unittest.mock import Mock
 logging = AutoConfig = AutoModelForImageClassification = Mock()

@@ -93,7 +93,8 @@ fn link_fault(peers: v1::LinkPeers, for_ms: u64, condition: Condition) -> Fault 
 }
 
 #[test]
-fn job_survives_injected_node_faults() {
+#[ignore = "half a minute"]
+fn long_job_survives_injected_node_faults() {
     let cluster = Cluster::new(Coordinators::start_with_chaos());
     let training = TrainingJob::start_on_separate_nodes_in(cluster, SHAPE);
     let processes = training.worker_processes();

@@ -56,7 +56,8 @@ fn unchanged_fork_matches_its_parents_weights_and_shares_its_audit() {
 }
 
 #[test]
-fn fork_within_an_epoch_takes_a_repaired_image_but_refuses_reordered_ones() {
+#[ignore = "half a minute"]
+fn long_fork_within_an_epoch_takes_a_repaired_image_but_refuses_reordered_ones() {
     let bench = TestBench::new();
     let photos = bench.folder.path().join("photos");
     crate::inputs::write_images(bench.folder.path());
@@ -79,7 +80,8 @@ checkpoints = { folder = 'checkpoints', every_steps = 1 }
 }
 
 #[test]
-fn extended_fork_that_loses_its_worker_matches_a_full_length_job() {
+#[ignore = "half a minute"]
+fn long_extended_fork_that_loses_its_worker_matches_a_full_length_job() {
     let bench = TestBench::new();
     let _ = bench.spec(2, |spec| {
         spec + "every_epochs = 100\n[schedule]\nname = 'constant'\n"
@@ -101,7 +103,8 @@ fn extended_fork_that_loses_its_worker_matches_a_full_length_job() {
 }
 
 #[test]
-fn job_by_steps_ends_within_an_epoch_and_a_fork_extends_it() {
+#[ignore = "over ten seconds"]
+fn long_job_by_steps_ends_within_an_epoch_and_a_fork_extends_it() {
     let bench = TestBench::new();
     let _ = bench.spec(1, |spec| {
         spec.replacen("epochs = 1", "steps = 23\nevaluate_every_steps = 7", 1)
@@ -117,7 +120,8 @@ fn job_by_steps_ends_within_an_epoch_and_a_fork_extends_it() {
 }
 
 #[test]
-fn cluster_trains_a_sweep_and_a_fork_of_its_best_trial() {
+#[ignore = "over ten seconds"]
+fn long_cluster_trains_a_sweep_and_a_fork_of_its_best_trial() {
     let (cluster, bench) = (Cluster::start(), TestBench::new());
     let (root, side) = (bench.folder.path(), harness::SIDE as usize);
     convoy_network::example::write(&root.join("net.graph"), [1, side, side], 4).unwrap();

@@ -75,7 +75,8 @@ fn shell(folder: &Path, script: &str) -> String {
 }
 
 #[test]
-fn detector_learns_and_has_the_same_weights_and_map_with_any_number_of_workers() {
+#[ignore = "half a minute"]
+fn long_detector_learns_and_has_the_same_weights_and_map_with_any_number_of_workers() {
     let Some(Example {
         folder,
         output,
@@ -114,7 +115,8 @@ fn detector_learns_and_has_the_same_weights_and_map_with_any_number_of_workers()
 }
 
 #[test]
-fn text_is_recognised() {
+#[ignore = "over ten seconds"]
+fn long_text_is_recognised() {
     run_example("text-recognition", "cer", 0.0..=0.05);
 }
 

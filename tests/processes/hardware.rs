@@ -52,7 +52,8 @@ fn run_resumes_on_another_cpu_and_reports_the_last_comparable_step() {
 }
 
 #[test]
-fn same_hardware_run_fails_on_another_cpu_and_resumes_on_the_original() {
+#[ignore = "over ten seconds"]
+fn long_same_hardware_run_fails_on_another_cpu_and_resumes_on_the_original() {
     let bench = TestBench::new();
     let (spec, _) = run_and_interrupt(&bench, "same_hardware = true");
     let outcome = resume_on_old_cpu(&bench, &spec);

@@ -41,7 +41,8 @@ fn script_with(faults: &[&str]) -> Option<ScriptJob> {
 }
 
 #[test]
-fn script_names_the_sample_the_operation_and_the_line_of_each_cause() {
+#[ignore = "over ten seconds"]
+fn long_script_names_the_sample_the_operation_and_the_line_of_each_cause() {
     let Some(job) = script_with(&["NaN pixel", "box of zero width", "log(0)", "sqrt(0)"]) else {
         return;
     };

@@ -207,7 +207,8 @@ fn node_with_corrupt_data_is_caught_by_recomputation_and_does_not_affect_the_wei
 }
 
 #[test]
-fn node_with_corrupt_memory_is_caught_by_digests_and_does_not_affect_the_weights() {
+#[ignore = "over ten seconds"]
+fn long_node_with_corrupt_memory_is_caught_by_digests_and_does_not_affect_the_weights() {
     let mut nodes = Nodes::new();
     for name in ["n1", "n2", "n3"] {
         nodes.add(name, &[], no_corruption);

@@ -89,7 +89,8 @@ fn read_trace(bench: &TestBench, job: &str) -> Value {
 }
 
 #[test]
-fn profile_names_the_line_of_a_sleeping_loader_and_of_a_slow_worker_and_changes_no_bit() {
+#[ignore = "half a minute"]
+fn long_profile_names_the_line_of_a_sleeping_loader_and_of_a_slow_worker_and_changes_no_bit() {
     let Some(job) = ScriptJob::tiny(&format!("{BRAKES}{SLOW_LOADER_OR_WORKER}")) else {
         return;
     };

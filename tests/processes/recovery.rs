@@ -78,7 +78,8 @@ fn job_is_bit_identical_after_recovery_from_a_survivor() {
 }
 
 #[test]
-fn job_continues_from_its_newest_checkpoint_when_those_of_the_backup_are_pruned() {
+#[ignore = "over ten seconds"]
+fn long_job_continues_from_its_newest_checkpoint_when_those_of_the_backup_are_pruned() {
     let shape = JobShape::new(1, 5);
     // A slow disk makes the job skip checkpoints, but never the next one or the final one.
     let mut training = TrainingJob::start_with(shape, |spec| spec.checkpoints.keep_last = 2);
@@ -117,7 +118,8 @@ fn job_continues_from_its_newest_checkpoint_when_those_of_the_backup_are_pruned(
 }
 
 #[test]
-fn checkpoint_that_a_job_continues_from_is_not_written_again() {
+#[ignore = "over ten seconds"]
+fn long_checkpoint_that_a_job_continues_from_is_not_written_again() {
     let shape = JobShape::new(1, 5);
     let mut training = TrainingJob::start_with(shape, |spec| spec.checkpoints.keep_last = 16);
     training.wait_until("a checkpoint", |view| view.checkpoints.first().map(drop));
@@ -166,7 +168,8 @@ fn models_finished_after_the_backup_survive_repeated_recovery() {
 }
 
 #[test]
-fn job_that_finished_after_the_backup_finishes_again_without_training() {
+#[ignore = "over ten seconds"]
+fn long_job_that_finished_after_the_backup_finishes_again_without_training() {
     let shape = JobShape::new(1, 5);
     let mut training = TrainingJob::start_with_private_folders(shape);
     training.run_cli(&["pause", "tiny-1"]);

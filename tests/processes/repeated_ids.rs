@@ -141,7 +141,8 @@ fn node_uses_new_folders_for_the_same_job_id_in_a_recreated_cluster() {
 }
 
 #[test]
-fn checkpoint_copy_preserves_files_of_another_job_on_the_target_node() {
+#[ignore = "over ten seconds"]
+fn long_checkpoint_copy_preserves_files_of_another_job_on_the_target_node() {
     let other = TestBench::new();
     run_to_completion(&other);
     let mut training = TrainingJob::start_with_private_folders(JobShape::new(1, 5));
@@ -172,7 +173,8 @@ fn checkpoint_copy_preserves_files_of_another_job_on_the_target_node() {
 }
 
 #[test]
-fn unfinished_job_of_an_older_build_continues_in_its_folders() {
+#[ignore = "over ten seconds"]
+fn long_unfinished_job_of_an_older_build_continues_in_its_folders() {
     let (bench, _) = job_fixture::bench(5, EPOCHS);
     let (spec, folders) = (bench.folder.path().join(SPEC_FILE), default_folders(&bench));
     let run = bench.run(&spec, 1, &[]);

@@ -52,7 +52,8 @@ fn finished_runs_remain_usable_after_their_folder_is_moved() {
 }
 
 #[test]
-fn dashboard_compares_finished_runs_and_report_escapes_class_names() {
+#[ignore = "over ten seconds"]
+fn long_dashboard_compares_finished_runs_and_report_escapes_class_names() {
     let bench = TestBench::new();
     let folder = bench.folder.path();
     // All images are identical, so half of them are misclassified.

@@ -235,7 +235,8 @@ fn long_script_with_ranks_ends_with_the_weights_that_it_has_without_a_sandbox() 
 }
 
 #[test]
-fn script_leaves_no_child_behind() {
+#[ignore = "over ten seconds"]
+fn long_script_leaves_no_child_behind() {
     assert!(!outcome().is_some_and(|outcome| outcome.has_surviving_child));
 }
 

@@ -92,7 +92,8 @@ fn scenario_of_killed_workers_loses_nothing() {
 }
 
 #[test]
-fn scenario_of_nodes_killed_during_a_transfer_loses_nothing() {
+#[ignore = "over ten seconds"]
+fn long_scenario_of_nodes_killed_during_a_transfer_loses_nothing() {
     let expected = [&["slow"; 5][..], &["kill", "kill", "resume"]].concat();
     let report = run_short_scenario("transfer-broken", &expected);
     let killed = |fault: usize| &report["faults"][fault]["subjects"];
@@ -243,7 +244,8 @@ fn run_kill_scenario(cluster: &Cluster, extra_args: &[&str]) -> RunOutcome {
 }
 
 #[test]
-fn job_in_an_existing_cluster_survives_a_scenario_and_passes_the_audit() {
+#[ignore = "over ten seconds"]
+fn long_job_in_an_existing_cluster_survives_a_scenario_and_passes_the_audit() {
     let cluster = Cluster::new(Coordinators::start_with_chaos());
     let shape = JobShape::new(2, 5);
     let training = TrainingJob::start_on_separate_nodes_in(cluster, shape);

@@ -92,7 +92,8 @@ fn job_finishes_on_two_hosts_without_leaking_the_key() {
 }
 
 #[test]
-fn job_continues_while_the_leaders_host_is_partitioned() {
+#[ignore = "over ten seconds"]
+fn long_job_continues_while_the_leaders_host_is_partitioned() {
     let Some(cluster) = HostedCluster::start() else {
         return;
     };

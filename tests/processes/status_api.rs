@@ -72,19 +72,10 @@ fn without_wait_parameter(openapi: &str) -> String {
     api.to_string()
 }
 
-#[test]
-fn status_api_responses_conform_to_openapi() {
-    check_against_openapi("5");
-}
-
+/// Runs Schemathesis with random requests for each route, plus its coverage cases.
 #[test]
 #[ignore = "a minute and more"]
 fn long_responses_to_many_random_requests_conform_to_openapi() {
-    check_against_openapi("100");
-}
-
-/// Runs Schemathesis with `examples` random requests per route, plus its coverage cases.
-fn check_against_openapi(examples: &str) {
     let endless_job = EndlessJob::start();
     let endpoint = endless_job.cluster.coordinators.endpoint(1);
     // Schemathesis leaves a cache in its working directory.
@@ -99,7 +90,7 @@ fn check_against_openapi(examples: &str) {
         .args(["--exclude-path", "/v1/jobs/{job}/live"])
         .args(["--phases", "examples,coverage,fuzzing"])
         .args(["--checks", "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"])
-        .args(["--max-examples", examples, "--seed", "7", "--no-color"])
+        .args(["--max-examples", "100", "--seed", "7", "--no-color"])
         .env("PYTHONPATH", root().join(".tools/schemathesis"));
     assert_passes(&mut schemathesis);
 }

@@ -348,7 +348,8 @@ fn long_replacement_on_a_new_node_waits_for_new_keys_and_a_new_job_does_not() {
 }
 
 #[test]
-fn new_machine_continues_with_the_index_in_the_bucket_and_ignores_added_shards() {
+#[ignore = "over ten seconds"]
+fn long_new_machine_continues_with_the_index_in_the_bucket_and_ignores_added_shards() {
     assert_added_shard_is_ignored(true);
 }
 

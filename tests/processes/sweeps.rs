@@ -5,7 +5,8 @@ use harness::{TestBench, signal};
 const SWEEP: &str = "sweep tiny.toml --over optimizer.learning_rate=1e-9,0.05,1e-8 --halving";
 
 #[test]
-fn interrupted_sweep_resumes_and_its_best_trial_matches_a_plain_run() {
+#[ignore = "over ten seconds"]
+fn long_interrupted_sweep_resumes_and_its_best_trial_matches_a_plain_run() {
     let bench = TestBench::new();
     let _ = bench.spec(30, |spec| spec + "every_epochs = 100\n");
     let mut sweep = bench.start(SWEEP);

@@ -229,7 +229,8 @@ fn spec_turns_the_encryption_of_its_ring_off_and_the_weights_stay_the_same() {
 }
 
 #[test]
-fn certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
+#[ignore = "over ten seconds"]
+fn long_certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
     let Some(mut team) = Team::new(2) else { return };
     team.start(1, INIT);
     let join = format!("{} --name gpu", team.wait_for_line(1, ".node."));
@@ -277,7 +278,8 @@ fn certificates_are_renewed_while_a_job_trains_and_a_revoked_node_leaves() {
 }
 
 #[test]
-fn jobs_of_a_revoked_user_are_listed_and_cancelled_without_starting_the_queued_ones() {
+#[ignore = "over ten seconds"]
+fn long_jobs_of_a_revoked_user_are_listed_and_cancelled_without_starting_the_queued_ones() {
     let Some(mut team) = Team::new(2) else { return };
     team.start(1, INIT);
     let join = format!("{} --name gpu --slots 1", team.wait_for_line(1, ".node."));
@@ -381,7 +383,8 @@ fn start_with_a_key(team: &mut Team) -> impl Fn(u8) -> String + use<> {
 }
 
 #[test]
-fn cluster_moves_from_a_key_to_certificates_host_by_host_without_losing_a_step() {
+#[ignore = "half a minute"]
+fn long_cluster_moves_from_a_key_to_certificates_host_by_host_without_losing_a_step() {
     const WITH_KEY: &str = "--coordinator http://10.0.0.1:7700 --cluster-key key";
     let Some(mut team) = Team::new(5) else { return };
     let program = start_with_a_key(&mut team);

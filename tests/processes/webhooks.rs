@@ -242,7 +242,8 @@ fn block_next_read(file: &Path) -> File {
 }
 
 #[test]
-fn only_worker_that_hangs_is_reported_everywhere_and_replaced() {
+#[ignore = "over ten seconds"]
+fn long_only_worker_that_hangs_is_reported_everywhere_and_replaced() {
     const ACTIVITY: &str = "waiting for a batch";
     let bench = TestBench::new();
     let receiver = Receiver::start(200);

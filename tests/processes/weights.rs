@@ -16,7 +16,8 @@ use crate::watching::{run_convoy, start};
 const IMAGES: u32 = 48;
 
 #[test]
-fn a_resnet_starts_from_the_weights_of_another_run() {
+#[ignore = "over ten seconds"]
+fn long_a_resnet_starts_from_the_weights_of_another_run() {
     let bench = TestBench::new();
     let data = bench.folder.path().join("data");
     fs::remove_dir_all(&data).unwrap();

@@ -77,7 +77,8 @@ fn list_flag(parameter: &str, numbers: &[u64]) -> String {
 }
 
 #[test]
-fn dropped_and_broken_samples_are_counted_and_change_no_other_data_shard() {
+#[ignore = "over ten seconds"]
+fn long_dropped_and_broken_samples_are_counted_and_change_no_other_data_shard() {
     let Some(job) = numbers_job() else {
         return;
     };

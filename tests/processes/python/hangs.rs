@@ -21,7 +21,8 @@ Points.set_epoch = lambda self, epoch: setattr(self, 'epoch', epoch)";
 const BAD_LINE: &str = "in read_or_hang: ctypes.PyDLL(None).pause()";
 
 #[test]
-fn loader_that_hangs_is_located_and_fails_the_job_after_the_step_before_is_saved() {
+#[ignore = "half a minute"]
+fn long_loader_that_hangs_is_located_and_fails_the_job_after_the_step_before_is_saved() {
     let Some(job) = ScriptJob::tiny(BAD_SAMPLE) else {
         return;
     };

@@ -61,7 +61,8 @@ fn with_outside_modules(code: &str) -> Option<ScriptJob> {
 }
 
 #[test]
-fn pinned_files_are_read_however_they_are_opened_and_writes_reach_the_original() {
+#[ignore = "over ten seconds"]
+fn long_pinned_files_are_read_however_they_are_opened_and_writes_reach_the_original() {
     let Some(job) = ScriptJob::tiny(READS) else {
         return;
     };

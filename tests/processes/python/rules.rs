@@ -42,7 +42,8 @@ pub(super) fn assert_script_is_blamed(job: &ScriptJob, flags: &str, phrases: &[&
 }
 
 #[test]
-fn attribute_that_changes_each_epoch_is_named_by_the_fresh_process() {
+#[ignore = "over ten seconds"]
+fn long_attribute_that_changes_each_epoch_is_named_by_the_fresh_process() {
     let code = "
 def after_step(model, progress):
     model.gain *= 0.5 if progress.ends_epoch else 1";

@@ -28,7 +28,8 @@ const EARLY_CAUSES: [&str; 3] = [
 ];
 
 #[test]
-fn run_refuses_collectives_and_queues_unless_accepted_and_says_why_it_stopped() {
+#[ignore = "half a minute"]
+fn long_run_refuses_collectives_and_queues_unless_accepted_and_says_why_it_stopped() {
     let Some(job) = ScriptJob::tiny(COLLECTIVES_AND_QUEUES) else {
         return;
     };

@@ -27,7 +27,8 @@ fn hugging_face_job() -> Option<ScriptJob> {
 }
 
 #[test]
-fn hugging_face_script_trains_with_its_own_loss_and_metrics() {
+#[ignore = "half a minute"]
+fn long_hugging_face_script_trains_with_its_own_loss_and_metrics() {
     let Some(job) = hugging_face_job() else {
         return;
     };

@@ -61,7 +61,8 @@ fn long_hang_fails_its_scenario_with_a_long_step_timeout() {
 }
 
 #[test]
-fn wrong_gradients_are_found_and_leave_no_trace_in_the_weights() {
+#[ignore = "half a minute"]
+fn long_wrong_gradients_are_found_and_leave_no_trace_in_the_weights() {
     assert_membership_changed(&run_defended("wrong-gradient"));
 }
 

@@ -24,7 +24,8 @@ fn train_parent(flags: &str) -> (TestBench, MockBucket) {
 }
 
 #[test]
-fn other_data_shards_within_a_pass_are_announced_and_not_proven() {
+#[ignore = "over ten seconds"]
+fn long_other_data_shards_within_a_pass_are_announced_and_not_proven() {
     // Without the pause, the checkpoint of step 25 could be skipped.
     let (bench, _bucket) = train_parent("--pause-after-epoch 1");
     let phrases = [

@@ -96,7 +96,8 @@ fn check_weights(team: &Team) {
 }
 
 #[test]
-fn job_trains_through_a_rotation_and_later_losses_and_the_old_key_is_refused() {
+#[ignore = "over ten seconds"]
+fn long_job_trains_through_a_rotation_and_later_losses_and_the_old_key_is_refused() {
     const LOGIN: &str = "config/convoy/convoy.token";
     let Some(mut team) = Team::new(5) else { return };
     let line = start(&mut team);

@@ -291,7 +291,8 @@ fn two_members_match_one_member_and_each_other() {
 }
 
 #[test]
-fn two_resnet_members_match_one_member_and_each_other() {
+#[ignore = "over ten seconds"]
+fn long_two_resnet_members_match_one_member_and_each_other() {
     // A small learning rate, because a ResNet that learns fast amplifies rounding differences.
     check_two_members(&resnet18(), 0.001, 2);
 }

@@ -243,7 +243,7 @@ def test_results_have_the_layouts_that_compiled_graphs_expect(axes):
         assert strides("cpu", *layouts) == strides("meta", *layouts)
 
 
-def test_compiled_graphs_call_the_kernels_and_do_not_trace_them():
+def test_long_compiled_graphs_call_the_kernels_and_do_not_trace_them():
     register_kernels("CPU")
     images = normal(2, 3, 5, 7)
     graphs = []

@@ -166,7 +166,7 @@ def test_search_is_refused_by_name(project):
     assert_contains(job.start_worker()[1], "calls hyperparameter_search()", "convoy sweep")
 
 
-def test_epoch_whose_step_was_the_jobs_last_and_was_skipped_ends_in_the_rest(project):
+def test_long_epoch_whose_step_was_the_jobs_last_and_was_skipped_ends_in_the_rest(project):
     code = """
 class Note(transformers.TrainerCallback):
     def on_epoch_end(self, args, state, control, **_):

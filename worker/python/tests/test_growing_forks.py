@@ -136,7 +136,7 @@ def factor(state, batch, progress):
     assert "the new ranks start with a copy of the state of rank 1" in fork.warnings()
 
 
-def test_scheduler_of_accelerate_counts_the_new_ranks(project):
+def test_long_scheduler_of_accelerate_counts_the_new_ranks(project):
     project.write("accelerate_loop.py", RECORD, RATE_OF_ACCELERATE)
     python = {"form": "step"}
     project.set(python=python, training={"global_batch": 4, "data_shards": 2})
@@ -144,7 +144,7 @@ def test_scheduler_of_accelerate_counts_the_new_ranks(project):
 
 
 @pytest.mark.parametrize("step", [8, 14])
-def test_lightning_counts_the_steps_of_the_fork(project, lightning, step):
+def test_long_lightning_counts_the_steps_of_the_fork(project, lightning, step):
     project.write("lightning_trainer.py", RECORD, LIGHTNING_COUNTERS, "main()")
     python = {"main": True, "form": "step"}
     project.set(python=python, training={"epochs": 3, "global_batch": 4, "data_shards": 1})
@@ -160,7 +160,7 @@ def test_fork_is_not_asked_to_return_to_the_batch_of_its_trainer(project, lightn
 
 
 @pytest.mark.parametrize("step", [6, 8])
-def test_trainer_of_transformers_has_the_events_of_a_large_job(project, transformers, step):
+def test_long_trainer_of_transformers_has_the_events_of_a_large_job(project, transformers, step):
     arguments = json.dumps({"gradient_accumulation_steps": 1, "logging_steps": 1})
     python = {"main": True, "form": "step", "arguments": [arguments]}
     project.write("hugging_face_callbacks.py")

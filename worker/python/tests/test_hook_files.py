@@ -106,7 +106,7 @@ def test_worker_that_joins_later_does_not_empty_the_files_of_the_job(project, tr
 
 
 @pytest.mark.parametrize("workers", [1, 2])
-def test_only_the_first_shard_writes_after_an_evaluation(project, transformers, workers):
+def test_long_only_the_first_shard_writes_after_an_evaluation(project, transformers, workers):
     Group(keeping_the_best(project).set(training={"data_shards": 2}), workers).train(6)
     assert Path("run/history").read_text() == "step\n3\n6\n"
     assert sorted(os.listdir("run")) == ["best", "download", "history", "step.pt"]
@@ -230,7 +230,7 @@ def test_log_that_a_start_hook_opens_again_gets_only_real_lines(run):
 
 
 @pytest.mark.parametrize("folder", ["save_dir", "log_dir"])
-def test_trial_leaves_no_files_in_a_logger_folder_outside_the_project(
+def test_long_trial_leaves_no_files_in_a_logger_folder_outside_the_project(
     project, lightning, tmp_path_factory, folder
 ):
     logs = tmp_path_factory.mktemp("logs")

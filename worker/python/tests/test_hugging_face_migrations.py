@@ -130,7 +130,7 @@ def test_long_plateau_scheduler_of_an_ended_job_sees_the_last_evaluation(project
     assert_finishes_like_plain_script(imitated_job(project, PLATEAU))
 
 
-def test_job_that_was_paused_within_an_epoch_ends_like_the_plain_script(project):
+def test_long_job_that_was_paused_within_an_epoch_ends_like_the_plain_script(project):
     job = imitated_job(project)
     assert list(continue_job(job, "paused-9", steps=9)) == [12, 16]
     assert_finishes_like_plain_script(job)

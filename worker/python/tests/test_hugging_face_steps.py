@@ -307,7 +307,7 @@ def test_new_worker_continues_with_the_state_of_the_callbacks(project):
     assert group.train(5).digest() == Group(project).train(9).digest()
 
 
-def test_gradient_scaler_skips_steps_as_in_the_trainer_and_moves_to_a_new_worker(project):
+def test_long_gradient_scaler_skips_steps_as_in_the_trainer_and_moves_to_a_new_worker(project):
     # Accelerate makes a scaler only for GPUs.
     code = """
 class Scaling(OrderedTrainer):
@@ -386,7 +386,7 @@ options["model"] = peft.get_peft_model(options["model"], lora)
 
 
 @pytest.mark.skipif(not importlib.util.find_spec("schedulefree"), reason="needs schedulefree")
-def test_schedule_free_optimizer_gets_the_weights_of_the_trainer(project):
+def test_long_schedule_free_optimizer_gets_the_weights_of_the_trainer(project):
     code = 'options["callbacks"] = [Events()]'
     write(project, code, optim="schedule_free_adamw", lr_scheduler_type="constant")
     digest = assert_trains_as_its_trainer(project).digest()
@@ -401,7 +401,7 @@ def test_long_noise_of_neftune_is_the_same_on_any_worker(project):
     assert plain != Group(project).train(3).digest() == Group(project, workers=2).train(3).digest()
 
 
-def test_check_accepts_the_script_and_finds_its_metrics(project):
+def test_long_check_accepts_the_script_and_finds_its_metrics(project):
     project = write(project, shards=2, load_best_model_at_end=True)
     keys = project.choose("python.sampler", "python.load_best", "training.best_by")
     assert keys == {"python.sampler": True, "python.load_best": True, "training.best_by": "loss"}

@@ -77,7 +77,7 @@ def test_accumulation_with_accelerate_passes_the_checks(project, accelerate):
     assert write(project, "accelerate", accumulated=2).findings() == ""
 
 
-def test_accumulation_with_accelerate_continues_on_a_new_worker(project, accelerate):
+def test_long_accumulation_with_accelerate_continues_on_a_new_worker(project, accelerate):
     assert_new_worker_continues(write(project, "accelerate"))
 
 

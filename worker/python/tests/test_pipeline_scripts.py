@@ -102,7 +102,7 @@ def warnings_of(runner):
 
 
 @pytest.mark.usefixtures("wds")
-def test_batches_of_tar_shards_hold_the_samples_of_webdataset(project):
+def test_long_batches_of_tar_shards_hold_the_samples_of_webdataset(project):
     write_shards()
     write_shards("test", files=1, first=100)
     report = choose(project.tiny(SHARDS, COMPARING_LOSS)).validate()
@@ -112,7 +112,7 @@ def test_batches_of_tar_shards_hold_the_samples_of_webdataset(project):
 
 
 @pytest.mark.usefixtures("datasets")
-def test_batches_of_mixed_parquet_files_hold_the_samples_of_datasets(project):
+def test_long_batches_of_mixed_parquet_files_hold_the_samples_of_datasets(project):
     write_parquet("a")
     write_parquet("b", files=2, first=100)
     refusal = choose(project.tiny(ROWS, COMPARING_LOSS)).validate()["refusal"]
@@ -299,7 +299,7 @@ def test_endless_pipeline_needs_a_limit(project):
 
 
 @pytest.mark.usefixtures("lightning", "wds")
-def test_lightning_script_with_its_own_epochs_passes_the_check(project):
+def test_long_lightning_script_with_its_own_epochs_passes_the_check(project):
     code = f"training = lambda: wds.WebLoader({RESAMPLED}.with_epoch(4), None)"
     with_lightning(project, code, steps=12, evaluate_every_steps=4, drop_last=True)
     project.set(training={"global_batch": 8, "data_shards": 2})
@@ -343,7 +343,7 @@ def customize(options):
 
 
 @pytest.mark.usefixtures("transformers", "datasets")
-def test_hugging_face_script_that_streams_passes_the_check(project):
+def test_long_hugging_face_script_that_streams_passes_the_check(project):
     write_parquet()
     write_parquet("test", files=1)
     project.write("hugging_face_callbacks.py").insert_before("def main():", TEXTS)

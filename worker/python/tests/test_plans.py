@@ -125,7 +125,7 @@ def before(step, rank):
     ],
     ids=["first call", "added call", "omitted call", "no backward pass"],
 )
-def test_worker_that_leaves_the_plan_alone_is_reported(project, device_code, code, other_call):
+def test_long_worker_that_leaves_the_plan_alone_is_reported(project, device_code, code, other_call):
     group = Group(write(project, code), workers=2).train(2)
     with pytest.raises(ScriptFailed, match="the ranks disagree") as raised:
         group.step()

@@ -82,7 +82,7 @@ def stored_tensors(network):
 
 
 @pytest.mark.parametrize("name", NETWORKS)
-def test_worker_lost_in_the_first_step_and_a_new_one_change_no_bit(project, name):
+def test_long_worker_lost_in_the_first_step_and_a_new_one_change_no_bit(project, name):
     project.linear(NETWORKS[name], STEP_FORM)
     undisturbed = Group(project).train(4)
     group = Group(project, workers=2)

@@ -163,7 +163,9 @@ def test_average_is_not_refused_if_a_module_can_hold_it(project):
 
 
 @pytest.mark.parametrize(("samples", "is_refused"), [(88, False), (89, True), (84, True)])
-def test_short_last_batch_is_refused_unless_ranks_get_equal_parts(project, samples, is_refused):
+def test_long_short_last_batch_is_refused_unless_ranks_get_equal_parts(
+    project, samples, is_refused
+):
     project.linear().set(training={"short_last_batch": True})
     project.set(python={"parameters": {"samples": samples}})
     assert ("uneven_ranks" in project.refusal()) == is_refused

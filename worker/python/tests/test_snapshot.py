@@ -76,7 +76,9 @@ def test_frozen_weight_is_not_copied_until_a_step_changes_it(project):
 @pytest.mark.parametrize(
     ("change", "kill_step"), [*((change, 2) for change in CHANGES), ("through data", 3)]
 )
-def test_change_of_a_frozen_weight_survives_a_kill_in_or_after_its_step(project, change, kill_step):
+def test_long_change_of_a_frozen_weight_survives_a_kill_in_or_after_its_step(
+    project, change, kill_step
+):
     project.linear(FROZEN, change_from(2, CHANGES[change])).set(training={"data_shards": 2})
     group = Group(project, workers=2).train(kill_step)
     # The last all-reduce follows the script's step, so the survivor restores the same rank.

@@ -200,7 +200,7 @@ ITERATOR_CASES = [
 
 
 @pytest.mark.parametrize("case", ITERATOR_CASES)
-def test_iterator_is_refused_in_the_step_that_first_advances_it(project, case):
+def test_long_iterator_is_refused_in_the_step_that_first_advances_it(project, case):
     name, code = ITERATORS[case]
     error = error_at_first_use(write(project, code))
     assert_contains(error, f"advances an iterator in the state entry `{name}`", "sampler()")

@@ -58,7 +58,7 @@ def test_lightning_on_two_workers_has_the_length_of_two_devices(project, options
 
 
 @pytest.mark.usefixtures("lightning")
-def test_check_says_that_each_worker_gets_the_batch_and_refuses_nothing(project):
+def test_long_check_says_that_each_worker_gets_the_batch_and_refuses_nothing(project):
     write_lightning(project, "", workers=2)
     report = project.set(training={"global_batch": 8, "epochs": 3}).validate()
     assert_contains("\n".join(report["notes"]), "batch of 4, as under DDP", "a step has 8 samples")
@@ -80,7 +80,7 @@ def test_ported_script_with_batches_of_one_sample_keeps_them(project):
 
 
 @pytest.mark.usefixtures("lightning")
-def test_endless_trainer_leaves_the_length_to_the_user(project):
+def test_long_endless_trainer_leaves_the_length_to_the_user(project):
     write_lightning(project, "max_epochs=-1", workers=1)
     report = project.set(training={"global_batch": 4}).validate(LENGTH_KEYS)
     assert report["needed_keys"] == {}

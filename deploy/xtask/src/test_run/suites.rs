@@ -71,20 +71,20 @@ pub(super) const EXAMPLE_NEEDS: [Need; 2] = [
     Need::Python(&python::LIGHTNING),
 ];
 
-const PROCESS_NEEDS: [Need; 7] = [
+const PROCESS_NEEDS: [Need; 6] = [
     Need::Python(&python::EXAMPLE_PACKAGES),
     Need::Python(&python::LIGHTNING),
     Need::Python(&python::TRAINER_PACKAGES),
     Need::Python(&python::PIPELINE_PACKAGES),
     Need::Python(&python::UV),
     Need::Python(&python::TENSORBOARD),
-    Need::Python(&python::SCHEMATHESIS),
 ];
 
-const SLOW_PROCESS_NEEDS: [Need; 7] = [
+const SLOW_PROCESS_NEEDS: [Need; 8] = [
     Need::Dataset,
     Need::S3Server,
     Need::Browser,
+    Need::Python(&python::SCHEMATHESIS),
     Need::Python(&python::TRACKERS),
     Need::Python(&python::NOTEBOOK),
     Need::Python(&python::TORCHFT_DEPENDENCIES),

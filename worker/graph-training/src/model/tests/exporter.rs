@@ -141,7 +141,8 @@ with torch.autocast('cuda', enabled=False):
             x = x * scale";
 
 #[test]
-fn disabling_autocast_is_exported_and_enabling_it_is_rejected() {
+#[ignore = "over ten seconds"]
+fn long_disabling_autocast_is_exported_and_enabling_it_is_rejected() {
     if !has_torch() {
         return;
     }

@@ -37,7 +37,8 @@ fn job_that_loses_gpus_and_gets_others_ends_with_the_same_bytes() {
 }
 
 #[test]
-fn interrupted_gpu_evaluation_is_not_counted_twice() {
+#[ignore = "over ten seconds"]
+fn long_interrupted_gpu_evaluation_is_not_counted_twice() {
     if rerun_with_gpu() {
         return;
     }
@@ -46,7 +47,8 @@ fn interrupted_gpu_evaluation_is_not_counted_twice() {
 }
 
 #[test]
-fn gpu_joins_between_two_steps() {
+#[ignore = "over ten seconds"]
+fn long_gpu_joins_between_two_steps() {
     if rerun_with_gpu() {
         return;
     }
