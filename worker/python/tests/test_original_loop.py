@@ -39,16 +39,31 @@ def test_sampler_of_the_hint_ends_the_refusal(project):
     assert project.tiny(loop, SAMPLER).set(python={"sampler": True}).refusal() == ""
 
 
+def accumulating(project, layer="Identity", samples=32):
+    code = f"""
+ACCUM_STEPS, BATCH_SIZE = 4, 4
+def dataset():
+    return torch.linspace(0, 1, {samples}).view(-1, 1)
+def model():
+    return torch.nn.Sequential(torch.nn.Linear(1, 2), torch.nn.{layer}(2))
+def optimizer(model, steps):
+    return torch.optim.SGD(model.parameters(), 0.1)
+def loss(model, batch, progress):
+    return model(batch).square().mean()
+del validation_dataset, evaluate"""
+    return project.tiny(code).set(training={"global_batch": 16, "data_shards": 4})
+
+
 @pytest.mark.parametrize(("samples", "is_refused"), [(80, False), (88, True)])
 def test_short_step_of_accumulated_batches_is_refused(project, samples, is_refused):
-    project.tiny("ACCUM_STEPS = 4").set(training={"short_last_batch": True})
-    project.set(python={"parameters": {"samples": samples}})
+    accumulating(project, samples=samples).set(training={"short_last_batch": True})
     assert ("short_last_step" in project.refusal()) == is_refused
     assert project.set(training={"drop_last": True}).refusal() == ""
 
 
-def test_accumulated_batches_that_the_spec_joins_are_refused_with_a_cure_that_works(project):
-    project.tiny("ACCUM_STEPS, BATCH_SIZE = 4, 4")
-    project.set(training={"global_batch": 16, "data_shards": 1})
-    assert "training.data_shards = 4" in project.refusal()
-    assert project.set(training={"data_shards": 4}).refusal() == ""
+def test_accumulated_batches_that_the_spec_joins_are_refused(project):
+    assert "gets 16 samples" in accumulating(project).set(training={"data_shards": 1}).refusal()
+
+
+def test_accumulation_through_data_shards_is_refused_with_batch_norm(project):
+    assert "BatchNorm" in accumulating(project, "BatchNorm1d").refusal()

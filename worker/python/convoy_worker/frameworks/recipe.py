@@ -14,6 +14,7 @@ from torch.utils import data
 
 from convoy_worker.process.errors import Code, ScriptError
 from convoy_worker.process.needed_keys import need, withdraw
+from convoy_worker.script.original_loop import has_batch_norm
 from convoy_worker.script.script import Script
 from convoy_worker.training.logged_values import MAX_NAME_BYTES
 
@@ -240,10 +241,6 @@ class Recipe:
         self.declare("training.best_by", metric)
         if metric not in STANDARD_METRICS:
             self.declare("training.best_is", "highest" if is_highest_best else "lowest")
-
-
-def has_batch_norm(model: nn.Module) -> bool:
-    return any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
 
 
 def sampler_of(loader: Any) -> Any:

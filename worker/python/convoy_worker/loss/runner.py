@@ -31,6 +31,7 @@ from convoy_worker.loss.state import State
 from convoy_worker.process.errors import explaining_sizes
 from convoy_worker.process.heap import Heap
 from convoy_worker.process.needed_keys import need
+from convoy_worker.script.original_loop import refuse_inexact_accumulation
 from convoy_worker.state.format import MODEL_PREFIX
 from convoy_worker.state.optimization import Optimization
 from convoy_worker.tensors.distortion import distort
@@ -79,6 +80,7 @@ class LossRunner(Runner):
     def build_model(self) -> dict[str, Any]:
         self.seeder.seed("model")
         self.model = build_model(self.script).to(self.device)
+        refuse_inexact_accumulation(self.script, self.model)
         self.optimization = Optimization(
             self.script, uncompiled(self.model), self.steps, self.python.get("clip_norm")
         )

@@ -3,15 +3,16 @@ would.
 """
 
 import ast
-import math
 import re
 
+from torch import nn
 from torch.utils.data import DataLoader
 
 from convoy_worker.script.call_graph import CallGraph, mentions, name_of
 from convoy_worker.script.script import Script
 from convoy_worker.script.stated_batch import stated_loader_batch, states_accumulation
 
+ACCUMULATION_CURE = 'accumulate in step(), with python.form = "step"'
 HELD_OUT_NAME = re.compile(r"(?<![a-z])(val|test|eval|dev(?!ice))", re.IGNORECASE)
 # None stands for `**options`.
 ORDER_KEYWORDS = ("shuffle", "sampler", "batch_sampler", None)
@@ -20,25 +21,34 @@ ORDER_KEYWORDS = ("shuffle", "sampler", "batch_sampler", None)
 def refuse_other_batches(script: Script, dataset: object, samples: int) -> None:
     """`dataset` is None unless the script has its own. `samples` are those of a pass over it."""
     if dataset is not None and not script.runs_trainer_loop:
-        refuse_joined_accumulation(script)
         refuse_short_accumulation(script, samples)
         refuse_shuffling(script, dataset)
 
 
-def refuse_joined_accumulation(script: Script) -> None:
-    """In the "loss" form, each accumulated batch must be a data shard."""
-    size = stated_loader_batch(script)
-    if script.form != "loss" or size is None or not states_accumulation(script):
+def refuse_inexact_accumulation(script: Script, model: nn.Module) -> None:
+    """The "loss" form can accumulate only by means of data shards, whose buffers it averages."""
+    if not states_accumulation(script):
         return
-    global_batch = script.training["global_batch"]
-    shard_size = global_batch / script.training["data_shards"]
-    if shard_size > size:
-        script.refuse_unless_accepted(
-            "joined_batches",
+    size = stated_loader_batch(script)
+    shards = script.training["data_shards"]
+    shard_size = script.training["global_batch"] / shards
+    if size is not None and shard_size > size:
+        change = (
             f"the script accumulates batches of {size}, but the model gets {shard_size:g} samples "
-            "at a time, which affects BatchNorm and a loss that compares samples",
-            f"to accumulate, set training.data_shards = {math.ceil(global_batch / size)}",
+            "at a time"
         )
+    elif shards > 1 and has_batch_norm(model):
+        change = (
+            "the script accumulates batches, but BatchNorm's statistics move once in each step "
+            "instead of once for each batch"
+        )
+    else:
+        return
+    script.refuse_unless_accepted("accumulation", change, ACCUMULATION_CURE)
+
+
+def has_batch_norm(model: nn.Module) -> bool:
+    return any(isinstance(module, nn.modules.batchnorm._BatchNorm) for module in model.modules())
 
 
 def refuse_short_accumulation(script: Script, samples: int) -> None:
@@ -53,7 +63,7 @@ def refuse_short_accumulation(script: Script, samples: int) -> None:
             f"the last {rest} samples of each epoch are split evenly over the data shards, and not "
             "into the full batches that the script accumulates",
             "to leave these samples out, set training.drop_last = true in a new job",
-            'or accumulate in step(), with python.form = "step"',
+            f"or {ACCUMULATION_CURE}",
         )
 
 

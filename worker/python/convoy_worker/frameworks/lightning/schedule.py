@@ -20,10 +20,10 @@ from convoy_worker.frameworks.recipe import (
     Recipe,
     batch_count,
     batches_per_device,
-    has_batch_norm,
     sampler_of,
 )
 from convoy_worker.process.errors import ScriptError
+from convoy_worker.script.original_loop import has_batch_norm
 
 # Lightning's number of epochs if neither max_epochs nor max_steps is set.
 DEFAULT_EPOCHS = 1000
