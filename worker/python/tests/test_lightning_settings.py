@@ -62,6 +62,9 @@ LENGTHS = {
     "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(save_top_k=-1, every_n_train_steps=10)]": {
         "keep_every": 2
     },
+    "OPTIONS['callbacks'] += [callbacks.ModelCheckpoint(save_top_k=-1, every_n_train_steps=99)]": {
+        "epochs": 3
+    },
     "pl.seed_everything(7)": {"seed": 7},
     "OPTIONS['fast_dev_run'] = 2": {"epochs": 1},
     "OPTIONS['callbacks'] += [callbacks.StochasticWeightAveraging(0.1)]": {"epochs": 4},

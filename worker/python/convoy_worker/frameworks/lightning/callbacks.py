@@ -1,6 +1,5 @@
 """Sorts a Trainer's callbacks into those that run in steps, and those whose job Convoy does."""
 
-import math
 from typing import Any
 
 from convoy_worker.frameworks.lightning.names import metric_name
@@ -62,14 +61,12 @@ def plain_stopper(trainer: Any) -> Any:
     return None
 
 
-def declare_checkpoints(recipe: Recipe, trainer: Any, epoch_steps: int) -> None:
-    """Declares the metric that selects the best epoch, and which checkpoints to keep. The job saves
-    at the end of each of its epochs, which have `epoch_steps`.
-    """
-    periodic = filter(needs_all_candidates, of_kind(trainer, "ModelCheckpoint"))
-    intervals = [epochs_between_saves(recipe, callback, epoch_steps) for callback in periodic]
-    if interval := math.gcd(*intervals):
-        need("checkpoints.keep_every", interval)
+def periodic_checkpoints(trainer: Any) -> list[Any]:
+    return list(filter(needs_all_candidates, of_kind(trainer, "ModelCheckpoint")))
+
+
+def declare_best_checkpoints(recipe: Recipe, trainer: Any) -> None:
+    """Declares the metric that selects the best epoch, and how many of the best to keep."""
     ranking = ranking_callback(trainer)
     if ranking is None:
         return
@@ -85,23 +82,6 @@ def declare_checkpoints(recipe: Recipe, trainer: Any, epoch_steps: int) -> None:
         [monitor for monitor in monitors if monitor != ranking.monitor],
         "let all ModelCheckpoints monitor the same metric",
     )
-
-
-def epochs_between_saves(recipe: Recipe, checkpoint: Any, epoch_steps: int) -> int:
-    """0 if the ModelCheckpoint does not save at the ends of epochs."""
-    steps: int = checkpoint._every_n_train_steps
-    if not steps:
-        return int(checkpoint.every_n_epochs)
-    epochs, remainder = divmod(steps, epoch_steps)
-    if not remainder:
-        return epochs
-    recipe.script.refuse_unless_accepted(
-        "save_steps",
-        f"a ModelCheckpoint keeps a file for every {steps} steps, but the job keeps checkpoints "
-        f"only at multiples of {epoch_steps}",
-        f"set every_n_train_steps to a multiple of {epoch_steps}",
-    )
-    return 0
 
 
 def needs_all_candidates(checkpoint: Any) -> bool:

@@ -23,6 +23,7 @@ from convoy_worker.frameworks.recipe import (
     sampler_of,
 )
 from convoy_worker.process.errors import ScriptError
+from convoy_worker.process.needed_keys import need
 from convoy_worker.script.original_loop import has_batch_norm
 
 # Lightning's number of epochs if neither max_epochs nor max_steps is set.
@@ -160,7 +161,36 @@ class Schedule:
             recipe.leave_length_open(job.steps_per_pass, interval)
         else:
             recipe.declare_length(job.steps, job.steps_per_pass, interval)
-        callbacks.declare_checkpoints(recipe, self.trainer, interval or job.steps_per_pass)
+        job.declare_periodic_checkpoints(interval or job.steps_per_pass)
+        callbacks.declare_best_checkpoints(recipe, self.trainer)
+
+    def declare_periodic_checkpoints(self, epoch_steps: int) -> None:
+        """The job saves at the end of each of its epochs, which have `epoch_steps`."""
+        checkpoints = callbacks.periodic_checkpoints(self.trainer)
+        intervals = [self.epochs_between_saves(each, epoch_steps) for each in checkpoints]
+        if interval := math.gcd(*intervals):
+            need("checkpoints.keep_every", interval)
+
+    def epochs_between_saves(self, checkpoint: Any, epoch_steps: int) -> int:
+        """0 if the job need not or can't keep the checkpoints of this ModelCheckpoint."""
+        updates: int = checkpoint._every_n_train_steps
+        if not updates:
+            return int(checkpoint.every_n_epochs)
+        if not self.template.module.automatic_optimization:
+            # A step may have any number of updates.
+            return 1
+        steps = updates * self.max_steps_per_update()
+        if steps > self.earlier_steps + self.steps:
+            return 0
+        if steps % epoch_steps == 0:
+            return steps // epoch_steps
+        self.script.refuse_unless_accepted(
+            "save_steps",
+            f"a ModelCheckpoint keeps a file for every {steps} steps, but the job keeps "
+            f"checkpoints only at multiples of {epoch_steps}",
+            "replace every_n_train_steps by every_n_epochs",
+        )
+        return 0
 
     def on_devices(self, devices: int) -> "Schedule":
         """The schedule with which this many devices take the same samples in each pass."""
