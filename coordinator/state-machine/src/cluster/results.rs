@@ -264,8 +264,9 @@ fn check_evaluation(
         .dataset
         .as_ref()
         .map_or(samples, |dataset| dataset.test_samples);
-    let has_not_validated = samples == 0 && job.spec.runs_trainer_loop();
-    if samples != expected && !has_not_validated {
+    // A Trainer may skip a validation. If its data has no length, `expected` is a lower bound.
+    let is_trainers_count = job.spec.runs_trainer_loop() && (samples == 0 || samples > expected);
+    if samples != expected && !is_trainers_count {
         return Err(Rejection::EvaluationIncomplete {
             step,
             given: samples,

@@ -162,4 +162,10 @@ fn trainer_loop_may_have_unequal_epochs_that_measure_nothing() {
         scenario.apply_ok(record(epoch));
     }
     assert_eq!(scenario.job().forgotten_epochs, 3);
+
+    // Validation data without a length has more samples than the job could count in advance.
+    let mut counted = unmeasured(u32::try_from(MAX_EVALUATIONS).unwrap() + 3);
+    counted.samples = dataset().test_samples + 1;
+    let (by, evaluation) = (worker0_fence(&scenario.id, 1), counted);
+    scenario.apply_ok(Command::RecordEvaluation { by, evaluation });
 }

@@ -117,8 +117,11 @@ class TrainerLoopRunner(Runner):
 
     def validated_samples(self, shard: int) -> int:
         """The number of samples that `step_metrics` has measured."""
-        counted = (self.saved_metrics(shard) or {}).get(COUNTED_SAMPLES)
-        return int(counted or self.script.step_validation_samples)
+        if not self.script.is_main:
+            # Coordinators take another number only from a job with `python.main`.
+            return self.script.step_validation_samples
+        counted = (self.saved_metrics(shard) or {}).get(COUNTED_SAMPLES, 0)
+        return max(int(counted), self.script.step_validation_samples)
 
     def saved_metrics(self, shard: int) -> dict[str, float] | None:
         """Reads the metrics from the saved state, which is the same on every worker."""
