@@ -258,6 +258,7 @@ fn check_final_batch(
         return Ok(());
     }
     let passed = std::mem::replace(&mut draft.training.global_batch, batch);
+    draft.training.short_last_batch = spec.training.short_last_batch;
     check.run_startup(&draft).map_err(|error| {
         let hint = format!(
             "this happens with a global batch of {batch}, but not of {passed}; choose one with \

@@ -9,7 +9,7 @@ use convoy_common::script::ScriptReport;
 use convoy_common::spec::{ElasticSpec, ImagesSpec, JobSpec};
 use serde_json::Value;
 
-use super::chosen_keys::{self, ChosenKeys, DATA_SHARDS};
+use super::chosen_keys::{self, ChosenKeys, DATA_SHARDS, is_given};
 use super::data_keys::{DataKeys, to_toml};
 use super::parameters::commented_parameters;
 use super::{
@@ -108,10 +108,14 @@ impl Template {
     }
 
     /// The spec for the check, with absolute paths. Until the batch is known, its data shards
-    /// are as small as possible.
+    /// are as small as possible, and it has no short last batch, whose shards would be smaller.
     pub(super) fn draft(&self, arguments: &NewArguments, out: &Path) -> anyhow::Result<JobSpec> {
         let (text, name) = (self.render(&ScriptReport::default()), out.to_string_lossy());
         let mut spec = parse_spec(text.as_bytes(), &name, &arguments.settings)?;
+        let is_known = |key| self.chosen.has(key) || is_given(&arguments.settings, key);
+        if !is_known(chosen_keys::BATCH) && !is_known(chosen_keys::MAIN) {
+            spec.training.short_last_batch = false;
+        }
         spec.resolve_paths(std::path::absolute(out)?.parent().unwrap_or(out));
         Ok(spec)
     }
