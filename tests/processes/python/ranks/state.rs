@@ -8,7 +8,10 @@ use super::PROGRAM_FLAGS;
 #[ignore = "starts PyTorch four times"]
 fn long_pending_gradients_and_objects_inside_a_trainer_survive_a_kill() {
     if let Some(job) = ScriptJob::with_step_form(include_str!("programs.py")) {
-        let flags = format!("{PROGRAM_FLAGS} --set python.parameters.programs=trainer");
+        let flags = format!(
+            "{PROGRAM_FLAGS} --set python.parameters.programs=trainer \
+             --set python.accept=['unfetched_average']"
+        );
         job.assert_kill_changes_nothing(7, 0, &flags);
     }
 }
