@@ -59,7 +59,12 @@ fn script_learns_on_two_gpus_that_compute_the_same_bits() {
 #[ignore = "needs more packages"]
 fn long_example_on_gpus_is_unchanged_by_faults() {
     if let Some((job, _gpus)) = on_gpus(ScriptJob::example("lightning_classifier")) {
-        job.append("train.py", REQUIRE_GPU);
+        let require_gpu = "
+def on_train_batch_end(self, *_):
+    assert all(parameter.is_cuda for parameter in self.parameters())
+Classifier.on_train_batch_end = on_train_batch_end
+";
+        job.append("train.py", require_gpu);
         job.assert_faults_change_nothing(&format!("--gpus {SMALL_EXAMPLE}"));
     }
 }
