@@ -111,8 +111,9 @@ impl Suite {
 
     pub(super) fn queue(self) -> Queue {
         match self {
-            Self::UnitTests | Self::Processes | Self::Gpu => Queue::Main,
-            Self::Tidy | Self::Python | Self::Compat | Self::Dashboard => Queue::Side,
+            // Beside the process tests, the dashboard's take several times as long, and slow them.
+            Self::UnitTests | Self::Processes | Self::Gpu | Self::Dashboard => Queue::Main,
+            Self::Tidy | Self::Python | Self::Compat => Queue::Side,
             Self::Simulation => Queue::Background,
         }
     }
