@@ -117,8 +117,8 @@ class TrainerLoopRunner(Runner):
 
     def validated_samples(self, shard: int) -> int:
         """The number of samples that `step_metrics` has measured."""
-        if not self.script.is_main:
-            # Coordinators take another number only from a job with `python.main`.
+        # Coordinators accept a counted number only from a job with `python.main`.
+        if not (self.script.has_uncounted_validation and self.script.is_main):
             return self.script.step_validation_samples
         counted = (self.saved_metrics(shard) or {}).get(COUNTED_SAMPLES, 0)
         return max(int(counted), self.script.step_validation_samples)
