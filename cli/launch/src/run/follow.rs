@@ -294,11 +294,11 @@ impl<'a> JobFollower<'a> {
             Ok(scope) => stop.scope = scope,
             Err(error) => {
                 self.screen.print_line(&format!("{error}"));
-                stop.deadline = Instant::now() + STOP_TIMEOUT;
-                if owns_agent {
+                stop.deadline = match owns_agent {
                     // Kill at once: the workers would keep training without saving.
-                    stop.deadline = Instant::now();
-                }
+                    true => Instant::now(),
+                    false => Instant::now() + STOP_TIMEOUT,
+                };
             }
         }
         self.stop = Some(stop);
