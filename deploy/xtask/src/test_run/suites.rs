@@ -111,7 +111,7 @@ impl Suite {
 
     pub(super) fn queue(self) -> Queue {
         match self {
-            // Beside the process tests, the dashboard's take several times as long, and slow them.
+            // The browser tests and the process tests slow each other down if they run together.
             Self::UnitTests | Self::Processes | Self::Gpu | Self::Dashboard => Queue::Main,
             Self::Tidy | Self::Python | Self::Compat => Queue::Side,
             Self::Simulation => Queue::Background,

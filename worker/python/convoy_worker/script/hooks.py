@@ -10,7 +10,7 @@ from typing import Any
 
 State = dict[str, Any]
 
-# The entry of a validation's metrics that is no metric, but its number of samples.
+# The key under which a validation's metrics also hold its number of samples.
 COUNTED_SAMPLES = "convoy:samples"
 
 
@@ -39,8 +39,8 @@ class Hooks:
         self.sample_metrics: Callable[[State], dict[str, float]] = lambda _state: {}
         # The number of samples of a whole validation. With 0, `step_metrics` is not called.
         self.step_validation_samples = 0
-        # Whether some of that data has no length. That number is then only a lower bound, and
-        # `step_metrics` has the real one under `COUNTED_SAMPLES`.
+        # Whether some of that data has no length. `step_validation_samples` is then a lower bound,
+        # and `step_metrics` has the count under `COUNTED_SAMPLES`.
         self.has_uncounted_validation = False
         # Set for a script with ranks. An adapter calls this before each validation batch. It counts
         # as progress, and the rest of the step counts as evaluation time.

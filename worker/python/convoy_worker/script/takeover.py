@@ -49,7 +49,7 @@ PRINTING_LINE = re.compile(r"""\s*(print\(|[\w.]+\.(debug|info|print|warning)\(|
 SELECTING_LINE = re.compile(
     r"[^*/]*((world_size(\(\))?|WORLD_SIZE.*\)) *[<>=!]=? *\d|rank|num_replicas)[^*/]*"
 )
-# Other lines only ask whether the variable WORLD_SIZE is set.
+# A line that uses the value of WORLD_SIZE, as opposed to testing whether it is set.
 COUNTING_LINE = re.compile(r".*\bint\(|[^=]*= *os\.(environ|getenv).*[\])]\s*$")
 # The modules whose functions lie between `os.environ` and the code that reads it.
 ENVIRONMENT_MODULES = ("os", "collections.abc", "_collections_abc")

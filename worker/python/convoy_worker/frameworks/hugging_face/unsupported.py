@@ -68,7 +68,7 @@ def names_in_events(callback: object) -> list[tuple[str, ...]]:
 
 
 def reads_world_size(callback: object) -> bool:
-    """A callback that asks torch for it may keep the answer in an attribute of that name."""
+    """False if it calls `get_world_size`, whose result it may store as `self.world_size`."""
     names = set(itertools.chain(*names_in_events(callback)))
     return "world_size" in names and "get_world_size" not in names
 
