@@ -12,6 +12,9 @@ from workbench import CaseFailure, Process, Workbench, require
 
 # Workers share the GPU even on a machine that has several, so that results can be compared.
 GPU_FLAGS = "--gpus --share-gpus"
+KERNELS_SWITCH = "CONVOY_GPU_KERNELS=1"
+# Rounding alone changes the course of a short run.
+MAX_ACCURACY_LOSS = 0.05
 GENERATION = r"training: generation \d+ with {} worker"
 
 
@@ -30,6 +33,7 @@ class Job:
     may_skip_steps: bool = False
     # If the stand-in lacks something that the job needs, it is rehearsed on CPUs.
     fits_stand_in: bool = True
+    uses_kernels: bool = False
 
     def prepare(self, bench: Workbench) -> None:
         if self.reads_photos and bench.options.photos:
@@ -45,9 +49,7 @@ class Job:
             settings += self.rehearsal.split()
         return " ".join(f"--set {setting}" for setting in settings)
 
-    def start(
-        self, bench: Workbench, name: str, flags: str, log: str = "", uses_kernels: bool = False
-    ) -> Process:
+    def start(self, bench: Workbench, name: str, flags: str, log: str = "") -> Process:
         """Starts `convoy run`, which writes to the folder `name` next to the project."""
         if self.fits_stand_in or not bench.options.is_rehearsal:
             flags += f" {GPU_FLAGS}"
@@ -55,8 +57,8 @@ class Job:
             f"convoy run {self.spec} {flags} --plain --verbose --work-dir ../{name} "
             f"--summary ../{name}.json {self.set_flags(bench, name)}"
         )
-        if uses_kernels:
-            command = f"CONVOY_GPU_KERNELS=1 {command}"
+        if self.uses_kernels:
+            command = f"{KERNELS_SWITCH} {command}"
         return bench.start(log or name, command)
 
 
@@ -120,17 +122,46 @@ def resumes_and_verifies(job: Job, bench: Workbench) -> str:
     return f"{detail}; verified"
 
 
-def keeps_bits_with_kernels(job: Job, bench: Workbench) -> str:
-    """Trains with and without Convoy's own GPU kernels."""
+def train_with_and_without_kernels(job: Job, bench: Workbench) -> None:
     job.prepare(bench)
     reference = job.start(bench, "reference", "--workers 1")
-    job.start(bench, "kernels", "--workers 1", uses_kernels=True).wait()
+    dataclasses.replace(job, uses_kernels=True).start(bench, "kernels", "--workers 1").wait()
     reference.wait()
     for name, is_expected in [("reference", False), ("kernels", True)]:
         logs = [log.read_text() for log in (bench.folder / name).rglob("worker-*.log")]
         is_loaded = "loaded Convoy's GPU kernels" in "".join(logs)
         require(is_loaded == is_expected, f"{name}: the kernels were loaded: {is_loaded}")
+
+
+def keeps_bits_with_kernels(job: Job, bench: Workbench) -> str:
+    """For scripts, which use only the kernels for gradient sums."""
+    train_with_and_without_kernels(job, bench)
     return compare_with_reference(bench, job, "kernels")
+
+
+def keeps_accuracy_with_kernels(job: Job, bench: Workbench) -> str:
+    """For graphs, whose BatchNorm rounds differently with the kernels."""
+    train_with_and_without_kernels(job, bench)
+    plain = read_summary(bench, "reference")["test_accuracy"]
+    fused = read_summary(bench, "kernels")["test_accuracy"]
+    detail = f"accuracy {fused:.1%} with the kernels, {plain:.1%} without"
+    require(fused >= plain - MAX_ACCURACY_LOSS or bench.options.is_rehearsal, detail)
+    return detail
+
+
+def passes_sanitizer(bench: Workbench) -> str:
+    if bench.options.is_rehearsal:
+        return "left to `cargo xtask test convoy-torch::gpu_norm`"
+    tools = ["memcheck", "racecheck"]
+    for tool in tools:
+        # Without libtorch's cache, each tensor is an allocation whose bounds can be checked.
+        bench.run(
+            tool,
+            "LD_LIBRARY_PATH=$CONVOY_LIBTORCH/lib:$LD_LIBRARY_PATH "
+            "PYTORCH_NO_CUDA_MEMORY_CACHING=1 "
+            f"compute-sanitizer --tool {tool} --error-exitcode 1 convoy-worker try-kernels",
+        )
+    return "ok: " + ", ".join(tools)
 
 
 def survives_lack_of_memory(job: Job, bench: Workbench) -> str:
@@ -195,8 +226,12 @@ def passes_suite(bench: Workbench) -> str:
 
 
 def measures_speed(models: str, bench: Workbench) -> str:
+    """Times PyTorch and Convoy, and then Convoy with its own kernels."""
     flags = f"--python {sys.executable} --model {models}"
     if bench.options.is_rehearsal:
         flags = "--without-python --model small_cnn --batch 16 --steps 2"
     bench.run("speed", f"convoy bench train --gpu {flags} --json {bench.logs}/speed.json")
-    return f"see {bench.logs.name}/speed.log"
+    flags = flags.replace(f"--python {sys.executable}", "--without-python")
+    command = f"convoy bench train --gpu {flags} --json {bench.logs}/kernels.json"
+    bench.run("kernels", f"{KERNELS_SWITCH} {command}")
+    return f"see speed.log and kernels.log in {bench.logs.name}"

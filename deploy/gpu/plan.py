@@ -49,6 +49,9 @@ BUILT_IN_RESNET18 = Job(
     rehearsal=f"{FEW_STEPS} {SMALL_BATCH} {SMALL_IMAGES}",
     reads_photos=True,
 )
+CONVERGED_RESNET18 = dataclasses.replace(
+    BUILT_IN_RESNET18, settings="model.name=resnet18 training.steps=600"
+)
 BUILT_IN_F16 = dataclasses.replace(
     BUILT_IN_RESNET18,
     settings=f"{BUILT_IN_RESNET18.settings} training.precision=f16",
@@ -155,9 +158,14 @@ FEATURES = [
 ]
 
 KERNELS = [
-    kernels("kernels-built-in", BUILT_IN_RESNET18),
+    Case("sanitizer", checks.passes_sanitizer),
+    Case(
+        "kernels-accuracy",
+        functools.partial(checks.keeps_accuracy_with_kernels, CONVERGED_RESNET18),
+    ),
+    kill("kernels-built-in", dataclasses.replace(BUILT_IN_RESNET50, uses_kernels=True)),
     # Its first steps have gradients that are not finite.
-    kernels("kernels-f16", BUILT_IN_F16),
+    kill("kernels-f16", dataclasses.replace(BUILT_IN_F16, uses_kernels=True)),
     kernels("kernels-loss", script("resnet18")),
     kernels("kernels-ranks", script("resnet18", "python.ranks=true")),
 ]

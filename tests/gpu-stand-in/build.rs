@@ -11,7 +11,7 @@ const LIBTORCH_CUDA: &str = "libtorch_cuda.so";
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=driver");
-    println!("cargo::rerun-if-changed=../../worker/kernels/src/gpu/sums.cu");
+    println!("cargo::rerun-if-changed=../../worker/kernels/src/gpu");
     println!("cargo::rerun-if-env-changed=CLIPPY_ARGS");
     // Clippy runs build scripts separately, and does not need the libraries.
     if env::var_os("CLIPPY_ARGS").is_some() {

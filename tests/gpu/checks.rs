@@ -83,7 +83,7 @@ fn doctor_trains_on_each_gpu_kills_a_worker_and_compares_bits() {
         "workers with a GPU each",
         "ok      kill",
         "ok      bits",
-        "ok      sums",
+        "ok      fused",
         "set CONVOY_GPU_KERNELS=1",
         "killed by signal 9",
         "worker-0.log\n",

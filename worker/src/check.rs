@@ -49,10 +49,11 @@ pub(crate) fn check(device_type: DeviceType) -> anyhow::Result<()> {
 /// Convoy's own GPU kernels and without them.
 ///
 /// # Errors
-/// If the kernels fail, or give other bits than libtorch's operators.
+/// If the kernels fail, their sums differ from libtorch's, or their BatchNorm is less exact.
 pub(crate) fn try_kernels() -> anyhow::Result<()> {
     load_libtorch(DeviceType::Gpu)?;
-    let times = convoy_torch::try_gpu_kernels()?;
+    let times = convoy_torch::try_gpu_sums()?;
+    convoy_torch::try_gpu_norm()?;
     print_line(json!({
         "plain_ms": times.plain.as_secs_f64() * 1e3,
         "kernels_ms": times.kernels.as_secs_f64() * 1e3,

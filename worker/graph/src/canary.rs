@@ -70,6 +70,9 @@ pub fn numerics_class_on(
         training.memory_format,
         training.precision,
     );
+    if gpu.is_some() && convoy_torch::uses_gpu_norm() {
+        description.push_str(", Convoy's GPU kernels");
+    }
     if is_nondeterministic {
         tracing::warn!("{NONDETERMINISM_HINT}");
         description = format!("{NONDETERMINISM_HINT}; {description}");

@@ -1,4 +1,4 @@
-//! The kernels that both engines run: gradient sums for CPUs and for GPUs.
+//! Convoy's own kernels: gradient sums for CPUs and for GPUs, and BatchNorm for GPUs.
 //!
 //! CUDA source is compiled at run time by the NVRTC that torch brings, so neither building nor
 //! running needs a toolkit. **Absent:** libtorch; the kernels take slices and addresses.

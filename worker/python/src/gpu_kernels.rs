@@ -2,7 +2,7 @@
 //! asking each tensor for its own would take longer than the kernel.
 #![expect(unsafe_code, reason = "a tensor's memory is known only by its address")]
 
-use convoy_kernels::gpu::{Addition, Dtype, KernelError, Kernels, Part, Stream};
+use convoy_kernels::gpu::{Addition, Dtype, KernelError, Part, Stream, SumKernels};
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 
@@ -14,12 +14,12 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
 /// `None` unless they are switched on.
 #[pyfunction]
 fn gpu_kernels(py: Python<'_>, ordinal: usize) -> PyResult<Option<GpuKernels>> {
-    let kernels = py.detach(|| Kernels::load_if_switched_on(ordinal));
+    let kernels = py.detach(|| SumKernels::load_if_switched_on(ordinal));
     Ok(kernels.map_err(runtime_error)?.map(GpuKernels))
 }
 
 #[pyclass(frozen)]
-struct GpuKernels(Kernels);
+struct GpuKernels(SumKernels);
 
 /// The fields of a [`Part`], with torch's name for the type.
 type PartFields = (u64, String, u64, u64);

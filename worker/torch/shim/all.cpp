@@ -10,6 +10,7 @@
 #include "fixed_point.cpp"
 #include "frame.cpp"
 #include "fused.cpp"
+#include "gpu_norm.cpp"
 #include "grid_sampling.cpp"
 #include "losses.cpp"
 #include "normalise.cpp"

@@ -1,4 +1,4 @@
-// Implements the fused calls of fused.h. Each tries Convoy's CPU kernel, and falls back to the
+// Implements the fused calls of fused.h. Each tries Convoy's own kernel, and falls back to the
 // equivalent libtorch calls.
 #include "fused.h"
 
@@ -72,8 +72,15 @@ at::Tensor fused_norm(const std::vector<c10::IValue>& taken) {
 
 at::Tensor fused_norm_pool_relu(const std::vector<c10::IValue>& taken) {
   NormCall call(taken);
-  const at::Tensor y = made_by([&](at::Tensor** out) { return convoy_norm_pool_relu(&call.x, call.layer(), out); });
-  return y.defined() ? y : at::max_pool2d(call.by_libtorch(), {2, 2}, {2, 2}).relu_();
+  at::Tensor y = made_by([&](at::Tensor** out) { return convoy_norm_pool_relu(&call.x, call.layer(), out); });
+  if (y.defined()) return y;
+  if (call.x.is_cuda()) {
+    // ReLU and pooling may come in either order.
+    const auto relu = static_cast<int64_t>(Activation::RELU);
+    y = made_by([&](at::Tensor** out) { return convoy_norm(&call.x, call.layer(), nullptr, relu, out); });
+    if (y.defined()) return at::max_pool2d(y, {2, 2}, {2, 2});
+  }
+  return at::max_pool2d(call.by_libtorch(), {2, 2}, {2, 2}).relu_();
 }
 
 at::Tensor fused_convolve(const std::vector<c10::IValue>& taken) {

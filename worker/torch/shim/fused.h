@@ -1,5 +1,5 @@
 // The fused calls that worker/graph-training/src/model/fuse.rs substitutes into a network's list of ATen
-// calls. Each uses Convoy's CPU kernels if they support the tensors, and otherwise makes the
+// calls. Each uses Convoy's own kernels if they support the tensors, and otherwise makes the
 // libtorch calls that it replaced. `taken` holds the arguments.
 #pragma once
 #include <ATen/core/ivalue.h>

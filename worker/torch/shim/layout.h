@@ -1,4 +1,4 @@
-// Checks and conversions for the tensor layouts that Convoy's own CPU kernels require.
+// Checks and conversions for the tensor layouts that Convoy's own kernels require.
 #pragma once
 #include <ATen/core/Tensor.h>
 #include <c10/core/GradMode.h>
@@ -9,6 +9,12 @@ namespace convoy {
 inline bool is_channels_last(const at::Tensor& x) {
   return x.device().is_cpu() && x.layout() == at::kStrided && x.scalar_type() == at::kFloat && x.dim() == 4 && x.numel() > 0 &&
          x.is_contiguous(at::MemoryFormat::ChannelsLast);
+}
+
+// Whether `values` is a contiguous f32 vector with one value per channel of `x`, on its device.
+inline bool is_per_channel(const at::Tensor& values, const at::Tensor& x) {
+  return values.device() == x.device() && values.scalar_type() == at::kFloat && values.is_contiguous() && values.dim() == 1 &&
+         values.size(0) == x.size(1);
 }
 
 // Whether both tensors store their elements in the same order. The stride of a dimension of size 1

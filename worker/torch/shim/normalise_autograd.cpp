@@ -7,6 +7,7 @@
 #include <optional>
 #include <tuple>
 
+#include "gpu_norm.h"
 #include "guarded.h"
 #include "layout.h"
 #include "normalise.h"
@@ -71,19 +72,13 @@ BatchNorm tensors_of(const convoy_batch_norm& norm) {
   return {*norm.weight, *norm.bias, *norm.running_mean, *norm.running_var, norm.momentum, norm.epsilon, norm.is_training};
 }
 
-// Whether `values` is a contiguous f32 CPU vector with one value per channel of `x`.
-bool is_per_channel(const Tensor& values, const Tensor& x) {
-  return values.device().is_cpu() && values.scalar_type() == at::kFloat && values.is_contiguous() && values.dim() == 1 &&
-         values.size(0) == x.size(1);
-}
-
-// Whether the fused kernels support these tensors.
+// Whether the CPU kernels support these tensors.
 bool are_taken(const Tensor& x, const convoy_batch_norm& norm) {
   if (at::autocast::is_autocast_enabled(at::kCPU) || !convoy::is_channels_last(x)) return false;
   // One value per channel has no variance. Leave that case to libtorch, which reports the error.
   if (norm.is_training && x.numel() == x.size(1)) return false;
   for (const Tensor* values : {norm.weight, norm.bias, norm.running_mean, norm.running_var}) {
-    if (!is_per_channel(*values, x)) return false;
+    if (!convoy::is_per_channel(*values, x)) return false;
   }
   return true;
 }
@@ -95,12 +90,17 @@ extern "C" {
 char* convoy_norm(at::Tensor* x, convoy_batch_norm norm, at::Tensor* residual, int64_t activation, at::Tensor** out) {
   return convoy::guarded([&] {
     *out = nullptr;
-    if (!are_taken(*x, norm)) return;
-    if (residual != nullptr && (!convoy::is_channels_last(*residual) || residual->sizes() != x->sizes())) return;
     // SiLU with a residual is unsupported, because its gradient is computed from `x` alone.
     if (residual != nullptr && static_cast<Activation>(activation) == Activation::SILU) return;
     const auto added = residual == nullptr ? std::nullopt : std::optional<Tensor>(*residual);
     const BatchNorm layer = tensors_of(norm);
+    if (x->is_cuda()) {
+      const Tensor result = convoy::gpu_norm(*x, added.value_or(Tensor()), layer, static_cast<Activation>(activation));
+      if (result.defined()) *out = new Tensor(result);
+      return;
+    }
+    if (!are_taken(*x, norm)) return;
+    if (residual != nullptr && (!convoy::is_channels_last(*residual) || residual->sizes() != x->sizes())) return;
     *out = new Tensor(Norm::apply(*x, layer.weight, layer.bias, added, &layer, static_cast<Activation>(activation)));
   });
 }

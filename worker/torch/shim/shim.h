@@ -6,6 +6,7 @@
 #include <cstdint>
 
 namespace at { class Tensor; }
+namespace convoy::norm { struct Norm; }
 
 extern "C" {
 typedef void (*convoy_hook_fn)(void* context, size_t parameter);
@@ -129,14 +130,23 @@ struct convoy_batch_norm {
 };
 
 // BatchNorm fused with the operations after it. These functions support autograd, and update the
-// running statistics in training. If the kernels don't support the input (other layouts, types or
-// devices, or autocast), they do nothing and set `out` to null.
+// running statistics in training. If the kernels don't support the input (other layouts or types,
+// or autocast on a CPU), they do nothing and set `out` to null.
 //
 // Computes activation(norm(x) + residual), where `activation` is a convoy::Activation. `residual`
 // may be null, and must be with SiLU.
 char* convoy_norm(at::Tensor* x, convoy_batch_norm norm, at::Tensor* residual, int64_t activation, at::Tensor** out);
 // max(0, max_pool2d(norm(x), 2)), sides rounded down.
 char* convoy_norm_pool_relu(at::Tensor* x, convoy_batch_norm norm, at::Tensor** out);
+
+// The launches of worker/kernels/src/gpu/norm.rs. `launch` returns null, or a message that is valid
+// until the thread's next launch.
+struct convoy_gpu_norm {
+  int64_t (*scratch_length)(const convoy::norm::Norm* norm);
+  const char* (*launch)(size_t ordinal, const convoy::norm::Norm* norm, bool is_backward);
+};
+// Makes convoy_norm support GPUs. Call it while no other thread computes.
+void convoy_use_gpu_norm(convoy_gpu_norm kernels);
 
 // Like aten::conv2d, with autograd support. `bias` may be null. Sets `out` to null for unsupported
 // input.

@@ -8,6 +8,7 @@ use tch::kind::Element;
 use tch::{Device, Tensor};
 
 use crate::TorchError;
+use crate::gpu_norm::{self, uses_gpu_norm};
 use crate::region::address;
 use crate::sys::{self, pointer};
 use crate::to_i64;
@@ -82,6 +83,9 @@ impl DeviceType {
 pub fn load_cuda() -> Result<(), TorchError> {
     // SAFETY: no arguments; loads a library, whose constructors are libtorch's.
     sys::check("use a GPU", unsafe { sys::convoy_load_cuda() })?;
+    if uses_gpu_norm() {
+        gpu_norm::install();
+    }
     // libtorch defaults to TF32 for convolutions, which has 10 mantissa bits instead of f32's 23.
     allow_tf32(false)
 }

@@ -15,14 +15,14 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use convoy_kernels::gpu::Kernels;
+use convoy_kernels::gpu::SumKernels;
 use tch::{Device, Tensor};
 
 use crate::sys::{self, pointer};
 use crate::{FlatBuffer, TorchError};
 use kernel_sums::KernelSums;
 
-pub use trial::{SumTimes, TrialError, try_gpu_kernels};
+pub use trial::{SumTimes, TrialError, try_gpu_sums};
 
 const OPERATION: &str = "sum gradients on a GPU";
 
@@ -74,7 +74,7 @@ impl DeviceSums {
     ) -> Result<Self, TorchError> {
         let kernels = match (integers, views.first().map(Tensor::device)) {
             (Some(_), Some(Device::Cuda(ordinal))) => {
-                Kernels::load_if_switched_on(ordinal).map_err(kernel_sums::error)?
+                SumKernels::load_if_switched_on(ordinal).map_err(kernel_sums::error)?
             }
             _ => None,
         };
@@ -86,7 +86,7 @@ impl DeviceSums {
         views: &[Tensor],
         floats: &'a FlatBuffer,
         integers: Option<&'a FlatBuffer>,
-        kernels: Option<Kernels>,
+        kernels: Option<SumKernels>,
     ) -> Result<Self, TorchError> {
         assert_eq!(parameters.len(), views.len(), "one view per parameter");
 

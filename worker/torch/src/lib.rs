@@ -25,10 +25,10 @@ mod device;
 mod device_sums;
 mod fixed_point;
 mod flat;
+mod gpu_norm;
 mod gradient;
 mod kernel_check;
 mod library;
-#[cfg(test)]
 mod normalise;
 mod pinned;
 mod profiler;
@@ -44,9 +44,10 @@ pub use clock::GpuClock;
 pub use device::{
     DeviceType, allow_tf32, backward_on_this_thread, load_cuda, upload, use_deterministic_kernels,
 };
-pub use device_sums::{DeviceSums, Magnitudes, SumTimes, TrialError, try_gpu_kernels};
+pub use device_sums::{DeviceSums, Magnitudes, SumTimes, TrialError, try_gpu_sums};
 pub use fixed_point::FixedSums;
 pub use flat::FlatBuffer;
+pub use gpu_norm::{try_gpu_norm, uses_gpu_norm};
 pub use gradient::{GradientHooks, set_gradient};
 pub use kernel_check::{KernelError, check_kernels};
 pub use library::{EXPECTED_VERSION, LibraryError, check_library, cpu_capability, library_version};

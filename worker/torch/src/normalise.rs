@@ -1,12 +1,10 @@
-//! A test-only binding for Convoy's CPU kernels that fuse BatchNorm with the operations after it:
-//! two passes over memory forward and two backward, instead of one or two per operation.
+//! Binds the kernels that fuse BatchNorm with the operations after it, for tests and trials.
+//! Networks reach them through [`Program`](crate::Program).
 //!
-//! The kernels cover the common CPU case: f32 images in channels-last layout. For other inputs, and
-//! under [`Autocast`](crate::Autocast), each function does nothing and returns `None`. Statistics
-//! and gradients match libtorch's up to f32 rounding; sums use f32 only within small blocks. The
-//! exact bits depend on libtorch's instruction set, but not on the thread count.
-//!
-//! Networks reach these kernels through [`Program`](crate::Program).
+//! The kernels take images in channels-last layout. On a CPU those must be f32, without
+//! [`Autocast`](crate::Autocast). For other inputs each function does nothing and returns `None`.
+//! Statistics and gradients match libtorch's up to rounding. The exact bits depend on the
+//! instruction set or the GPU, but not on the thread count.
 #![expect(unsafe_code, reason = "FFI: tensors cross as pointers")]
 
 use tch::Tensor;
@@ -18,19 +16,19 @@ const OPERATION: &str = "run a fused layer";
 
 /// A BatchNorm layer as in `torch.nn.BatchNorm2d`. Each tensor has one f32 per channel.
 #[derive(Clone, Copy, Debug)]
-struct BatchNorm<'a> {
-    weight: &'a Tensor,
-    bias: &'a Tensor,
+pub(crate) struct BatchNorm<'a> {
+    pub(crate) weight: &'a Tensor,
+    pub(crate) bias: &'a Tensor,
     /// Moves towards the batch's mean.
-    running_mean: &'a Tensor,
+    pub(crate) running_mean: &'a Tensor,
     /// Moves towards the batch's unbiased variance.
-    running_var: &'a Tensor,
+    pub(crate) running_var: &'a Tensor,
     /// The weight of the batch in an update of the running statistics.
-    momentum: f64,
+    pub(crate) momentum: f64,
     /// Added to the variance.
-    epsilon: f64,
+    pub(crate) epsilon: f64,
     /// If false, the layer normalises with the running statistics.
-    is_training: bool,
+    pub(crate) is_training: bool,
 }
 
 impl BatchNorm<'_> {
@@ -52,7 +50,7 @@ impl BatchNorm<'_> {
 ///
 /// # Errors
 /// If libtorch fails.
-fn normalise(
+pub(crate) fn normalise(
     x: &Tensor,
     norm: BatchNorm<'_>,
     residual: Option<&Tensor>,
@@ -78,6 +76,7 @@ fn normalise(
 ///
 /// # Errors
 /// If libtorch fails.
+#[cfg(test)]
 fn norm_pool_relu(x: &Tensor, norm: BatchNorm<'_>) -> Result<Option<Tensor>, TorchError> {
     let mut out = std::ptr::null_mut();
     // SAFETY: all tensors live through the call.

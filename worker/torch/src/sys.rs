@@ -7,6 +7,7 @@
 
 use std::ffi::{CStr, c_char, c_void};
 
+use convoy_kernels::gpu::Norm;
 use tch::Tensor;
 use torch_sys::C_tensor;
 
@@ -58,7 +59,6 @@ pub(crate) struct Value {
 }
 
 /// The shim's representation of a BatchNorm layer.
-#[cfg(test)]
 #[repr(C)]
 pub(crate) struct BatchNorm {
     pub(crate) weight: *mut C_tensor,
@@ -68,6 +68,12 @@ pub(crate) struct BatchNorm {
     pub(crate) momentum: f64,
     pub(crate) epsilon: f64,
     pub(crate) is_training: bool,
+}
+
+#[repr(C)]
+pub(crate) struct GpuNorm {
+    pub(crate) scratch_length: extern "C" fn(&Norm) -> i64,
+    pub(crate) launch: unsafe extern "C" fn(usize, &Norm, bool) -> *const c_char,
 }
 
 pub(crate) type HookFn = extern "C" fn(context: *mut c_void, parameter: usize);
@@ -148,7 +154,7 @@ unsafe extern "C" {
         first: usize,
         end: usize,
     ) -> *mut c_char;
-    #[cfg(test)]
+    pub(crate) fn convoy_use_gpu_norm(kernels: GpuNorm);
     pub(crate) fn convoy_norm(
         x: *mut C_tensor,
         norm: BatchNorm,

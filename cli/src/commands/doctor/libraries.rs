@@ -105,15 +105,15 @@ pub(super) fn try_own_kernels(report: &DoctorReport) {
         Ok(times) => {
             let ms = |key: &str| times[key].as_f64().unwrap_or_default();
             let message = format!(
-                "Convoy's own kernels give the same bits, in {:.2} ms instead of {:.2}; \
+                "Convoy's own kernels are exact, and sum gradients in {:.2} ms instead of {:.2}; \
                  to use them, set CONVOY_GPU_KERNELS=1",
                 ms("kernels_ms"),
                 ms("plain_ms")
             );
-            report.ok("sums", &message);
+            report.ok("fused", &message);
         }
         Err(reason) => report.note(
-            "sums",
+            "fused",
             &reason,
             "don't set CONVOY_GPU_KERNELS on this machine, and report a bug",
         ),

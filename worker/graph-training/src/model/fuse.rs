@@ -1,4 +1,4 @@
-//! A graph pass that replaces ATen calls with Convoy's own CPU kernels, whose results differ from
+//! A graph pass that replaces ATen calls with Convoy's own kernels, whose results differ from
 //! libtorch's only by rounding.
 //!
 //! BatchNorm is fused with what follows it: ReLU, SiLU, an addition and ReLU, or max-pooling and

@@ -1,7 +1,8 @@
-//! Compiles `sums.cu` with the NVRTC that torch brings. The result is a cubin, since an older
+//! Compiles CUDA source with the NVRTC that torch brings. The result is a cubin, since an older
 //! driver may not compile the PTX of a newer NVRTC.
+#![expect(unsafe_code, reason = "FFI: NVRTC")]
 
-use std::ffi::{CString, c_char, c_int, c_void};
+use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::ptr::{null, null_mut};
@@ -9,8 +10,6 @@ use std::ptr::{null, null_mut};
 use libloading::os::unix::{Library, RTLD_NOW};
 
 use super::KernelError;
-
-const SOURCE: &str = concat!(include_str!("sums.cu"), "\0");
 
 /// Where NVRTC lies, seen from libtorch's libraries: in NVIDIA's wheels for CUDA 13 and 12, or
 /// among them.
@@ -54,10 +53,11 @@ impl Nvrtc {
     }
 
     /// `architecture` is 90 for compute capability 9.0.
-    pub(super) fn compile(&self, architecture: i32) -> Result<Vec<u8>, KernelError> {
+    pub(super) fn compile(&self, source: &str, architecture: i32) -> Result<Vec<u8>, KernelError> {
+        let source = CString::new(source).map_err(error)?;
         let target =
             CString::new(format!("--gpu-architecture=sm_{architecture}")).map_err(error)?;
-        let options = [target.as_ptr(), c"--std=c++17".as_ptr()];
+        let options = [&*target, c"--std=c++17", c"-default-device"].map(CStr::as_ptr);
         let mut program = null_mut();
         // SAFETY: the types are those of nvrtc.h, all strings end with NUL, and the program is
         // destroyed after its last use.
@@ -65,7 +65,7 @@ impl Nvrtc {
             let create: Create = self.function("nvrtcCreateProgram")?;
             let compile: Compile = self.function("nvrtcCompileProgram")?;
             let destroy: Destroy = self.function("nvrtcDestroyProgram")?;
-            let (source, name) = (SOURCE.as_ptr().cast(), c"sums.cu".as_ptr());
+            let (source, name) = (source.as_ptr(), c"convoy.cu".as_ptr());
             check(create(&raw mut program, source, name, 0, null(), null()))?;
             let outcome = match compile(program, options.len() as c_int, options.as_ptr()) {
                 0 => self.output(program, "CUBIN"),

@@ -1,20 +1,15 @@
 // Fixed-point gradient sums: one kernel before the all-reduce, and one after it. Each takes many
-// tensors at once, and each block works on one chunk of one tensor. gpu.rs mirrors the structs and
+// tensors at once, and each block works on one chunk of one tensor. sums.rs mirrors the structs and
 // the constants.
-//
-// NVRTC compiles this without any header, and the tests' stand-in compiles it as C++.
 
 namespace convoy {
 
 constexpr unsigned MAX_PARTS = 120;
-constexpr unsigned THREADS = 256;
 constexpr unsigned WARP = 32;
 // A thread loads PACKS packs of LANES values before it uses the first.
 constexpr unsigned LANES = 4;
 constexpr unsigned PACKS = 4;
 constexpr unsigned CHUNK = THREADS * PACKS * LANES;
-
-enum Dtype : unsigned { F32, F16, BF16, F64 };
 
 // A tensor and its sums.
 struct Part {
@@ -31,31 +26,10 @@ struct Table {
   unsigned count;
 };
 
-struct Half {
-  unsigned short bits;
-};
-
-struct BFloat {
-  unsigned short bits;
-};
-
 template <class T>
 struct alignas(LANES * sizeof(T)) Pack {
   T lanes[LANES];
 };
-
-__device__ inline float widen(float value) { return value; }
-__device__ inline float widen(double value) { return static_cast<float>(value); }
-__device__ inline float widen(BFloat value) { return __uint_as_float(unsigned{value.bits} << 16); }
-
-__device__ inline float widen(Half value) {
-  const unsigned sign = (value.bits & 0x8000u) << 16;
-  const unsigned size = (value.bits & 0x7fffu) << 13;
-  const bool is_finite = (value.bits & 0x7c00u) != 0x7c00u;
-  if (!is_finite) return __uint_as_float(sign | 0x7f800000u | size);
-  // The factor is the difference of the exponents' biases, 2^112. It also suits subnormal values.
-  return __uint_as_float(sign | size) * __uint_as_float(0x77800000u);
-}
 
 // The values of one block.
 struct Chunk {
@@ -146,7 +120,7 @@ __device__ inline void raise_magnitude(unsigned* magnitude, unsigned bits) {
   if (threadIdx.x % WARP == 0) atomicMax(magnitude, bits);
 }
 
-// See `Kernels::add_gradients`.
+// See `SumKernels::add_gradients`.
 extern "C" __global__ void __launch_bounds__(THREADS)
     add_gradients(const __grid_constant__ Table table, const float* scales, unsigned* magnitudes, float limit,
                   unsigned is_first) {
@@ -168,7 +142,7 @@ extern "C" __global__ void __launch_bounds__(THREADS)
   if (magnitudes != nullptr) raise_magnitude(magnitudes + chunk.part, largest);
 }
 
-// See `Kernels::divide_sums`.
+// See `SumKernels::divide_sums`.
 extern "C" __global__ void __launch_bounds__(THREADS)
     divide_sums(const __grid_constant__ Table table, const float* divisors) {
   const Chunk chunk = own_chunk(table);

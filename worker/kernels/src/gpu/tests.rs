@@ -1,13 +1,17 @@
 //! Compiles the kernels with a real NVRTC, and runs their source on the GPU stand-in. The engines'
 //! tests compare them with the plain paths.
+#![expect(unsafe_code, reason = "the kernels take addresses")]
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use bytemuck::Pod;
 use convoy_gpu_stand_in::driver::{self, DeviceMemory, run_kernel};
+use cudarc::driver::result;
 use half::{bf16, f16};
 
+use super::nvrtc::Nvrtc;
+use super::source::Source;
 use super::*;
 use crate::cpu::{self, Rounding};
 
@@ -29,20 +33,49 @@ fn torch_libraries() -> Option<PathBuf> {
     has_cuda.then_some(libraries)
 }
 
-#[test]
-fn source_compiles_for_every_supported_architecture() {
+fn find_nvrtc() -> Option<Nvrtc> {
     let Some(libraries) = torch_libraries() else {
-        return convoy_skip::report_skipped("set CONVOY_PYTHON to a Python with torch for CUDA 13");
+        convoy_skip::report_skipped("set CONVOY_PYTHON to a Python with torch for CUDA 13");
+        return None;
     };
-    let nvrtc = Nvrtc::beside(Some(&libraries)).unwrap();
-    for architecture in ARCHITECTURES {
-        let cubin = nvrtc.compile(architecture).unwrap();
+    Some(Nvrtc::beside(Some(&libraries)).unwrap())
+}
+
+/// The architectures take turns with the sources.
+fn assert_compiles<const N: usize>(sources: &[Source<N>]) {
+    let Some(nvrtc) = find_nvrtc() else {
+        return;
+    };
+    for (architecture, source) in ARCHITECTURES.into_iter().zip(sources.iter().cycle()) {
+        let cubin = nvrtc.compile(source.text, architecture).unwrap();
         assert!(cubin.starts_with(b"\x7fELF"), "sm_{architecture}");
-        for name in ["\0add_gradients\0", "\0divide_sums\0"] {
-            assert!(String::from_utf8_lossy(&cubin).contains(name), "{name}");
+        for name in source.names {
+            let symbol = format!("\0{}\0", name.to_str().unwrap());
+            assert!(
+                String::from_utf8_lossy(&cubin).contains(&symbol),
+                "{name:?}"
+            );
         }
     }
-    let message = nvrtc.compile(11).unwrap_err().to_string();
+}
+
+#[test]
+fn sums_compile_for_every_supported_architecture() {
+    assert_compiles(std::slice::from_ref(&sums::SOURCE));
+}
+
+#[test]
+fn batch_norm_compiles_for_every_supported_architecture() {
+    assert_compiles(&norm::SOURCES);
+}
+
+#[test]
+fn unknown_architecture_is_reported_with_the_cure() {
+    let Some(nvrtc) = find_nvrtc() else {
+        return;
+    };
+    let error = nvrtc.compile(sums::SOURCE.text, 11).unwrap_err();
+    let message = error.to_string();
     for phrase in ["sm_11", "gpu-architecture", "without CONVOY_GPU_KERNELS=1"] {
         assert!(message.contains(phrase), "{message}");
     }
@@ -133,7 +166,7 @@ impl Case {
 #[test]
 fn kernels_give_the_bits_of_the_cpu_for_any_length_type_and_alignment() {
     driver::install();
-    let kernels = Kernels::load(0).unwrap();
+    let kernels = SumKernels::load(0).unwrap();
     let mut cases = Vec::from_iter((0..160).map(Case::new));
     let mut parts = Vec::from_iter(cases.iter().map(|case| case.part));
     let scales = upload(&Vec::from_iter(cases.iter().map(|case| case.scale)));

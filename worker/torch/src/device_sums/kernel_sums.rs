@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use convoy_kernels::gpu::{Addition, Dtype, Kernels, Part, Stream};
+use convoy_kernels::gpu::{Addition, Dtype, Part, Stream, SumKernels};
 use tch::{Device, Kind, Tensor};
 
 use super::OPERATION;
@@ -12,7 +12,7 @@ use crate::TorchError;
 use crate::device::{copy_async, pin};
 
 pub(super) struct KernelSums {
-    kernels: Kernels,
+    kernels: SumKernels,
     device: Device,
     /// Each parameter's view and sums, in memory that the shim keeps alive.
     parts: Vec<Part>,
@@ -29,7 +29,7 @@ struct Step {
 impl KernelSums {
     /// `views` lie in `floats`, and their sums at the same offsets in `integers`.
     pub(super) fn new(
-        kernels: Kernels,
+        kernels: SumKernels,
         views: &[Tensor],
         floats: &Tensor,
         integers: &Tensor,

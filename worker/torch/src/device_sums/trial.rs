@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use convoy_kernels::gpu::{KernelError, Kernels};
+use convoy_kernels::gpu::{KernelError, SumKernels};
 use tch::{Device, Kind, TchError, Tensor};
 
 use super::{DeviceSums, Magnitudes};
@@ -38,6 +38,20 @@ pub struct SumTimes {
 pub enum TrialError {
     #[error("Convoy's GPU kernels and libtorch's compute different {0}")]
     Differs(&'static str),
+    #[error(
+        "Convoy's BatchNorm is inexact in {case}: its {result} is off by {error:.1e}, and \
+         libtorch's by {plain_error:.1e}"
+    )]
+    Inexact {
+        case: String,
+        result: &'static str,
+        error: f64,
+        plain_error: f64,
+    },
+    #[error("Convoy's BatchNorm gives other bits from run to run")]
+    Varies,
+    #[error("Convoy's BatchNorm does not take the tensors of this libtorch")]
+    Unsupported,
     #[error(transparent)]
     Kernels(#[from] KernelError),
     #[error(transparent)]
@@ -50,10 +64,10 @@ pub enum TrialError {
 ///
 /// # Errors
 /// If one fails, or their bits differ.
-pub fn try_gpu_kernels() -> Result<SumTimes, TrialError> {
+pub fn try_gpu_sums() -> Result<SumTimes, TrialError> {
     backward_on_this_thread();
     let plain = Bucket::new(None)?.run()?;
-    let kernels = Bucket::new(Some(Kernels::load(0)?))?.run()?;
+    let kernels = Bucket::new(Some(SumKernels::load(0)?))?.run()?;
     let comparisons = [
         ("sums", plain.integers.f_equal(&kernels.integers)?),
         ("magnitudes", plain.magnitudes == kernels.magnitudes),
@@ -85,7 +99,7 @@ struct Outcome {
 }
 
 impl Bucket {
-    fn new(kernels: Option<Kernels>) -> Result<Self, TrialError> {
+    fn new(kernels: Option<SumKernels>) -> Result<Self, TrialError> {
         let lengths = LENGTHS.into_iter().cycle().take(PARAMETERS);
         let elements = lengths.clone().map(|length| length + 16).sum();
         let floats = FlatBuffer::zeros_on(DeviceType::Gpu, elements, Kind::Float);
