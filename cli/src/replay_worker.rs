@@ -133,8 +133,7 @@ impl ReplayWorker {
         let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
         let was_on_gpu = ledger.numerics.as_ref().is_some_and(|class| class.on_gpu());
         let on_gpu = was_on_gpu && !flags.cpu && has_gpu();
-        let mut command = worker_command(&spec, &inputs, folder.path(), on_gpu)?;
-        command.args(["--job", job.id.as_str()]);
+        let command = worker_command(&spec, &inputs, folder.path(), on_gpu)?;
         let mut process = WorkerProcess::spawn(command)?;
         let Reply::Loaded(loaded) = process.receive()? else {
             bail!(UNEXPECTED_REPLY);

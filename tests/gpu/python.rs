@@ -112,3 +112,11 @@ def sampler(dataset):
         }
     }
 }
+
+#[test]
+#[ignore = "waits for a standby"]
+fn long_standby_gets_its_gpu_when_it_replaces_a_killed_worker() {
+    if let Some((job, _gpus)) = on_gpus(ScriptJob::tiny("")) {
+        job.assert_standby_changes_nothing("", "--gpus");
+    }
+}

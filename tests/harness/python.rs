@@ -2,6 +2,7 @@
 //! `train.toml`.
 
 mod ranks;
+mod standbys;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

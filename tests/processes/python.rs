@@ -22,6 +22,7 @@ mod samplers;
 mod samples;
 mod shard_warnings;
 mod spares;
+mod standbys;
 mod trainer_loop;
 mod trainers;
 

@@ -224,6 +224,7 @@ pub(super) const ALLOWED: &[(&str, &[&str])] = &[
             "convoy-engine",
             "convoy-kernels",
             "convoy-network",
+            "convoy-output",
             "convoy-process",
             "convoy-replay",
             "convoy-runtime",

@@ -42,18 +42,33 @@ impl LogFile {
     /// Creates `worker-<id>.log` in `folder`. If it exists, uses `worker-<id>.i<incarnation>.log`,
     /// which preserves the earlier incarnation's log.
     pub(crate) fn open(folder: &Path, worker: &WorkerRef) -> io::Result<Self> {
-        let path = default_path(folder, worker);
-        match OpenOptions::new().append(true).create_new(true).open(&path) {
-            Ok(file) => Ok(Self {
-                path,
-                file,
-                start: 0,
-            }),
+        match Self::create(&default_path(folder, worker)) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 Self::open_at(incarnation_path(folder, worker))
             }
-            Err(error) => Err(error),
+            created => created,
         }
+    }
+
+    /// Fails if `path` exists.
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
+        let file = OpenOptions::new()
+            .append(true)
+            .create_new(true)
+            .open(path)?;
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            start: 0,
+        })
+    }
+
+    /// Gives a standby's log the path that [`LogFile::open`] would have chosen for `worker`.
+    pub(crate) fn rename(&mut self, folder: &Path, worker: &WorkerRef) -> io::Result<()> {
+        let path = Self::open(folder, worker)?.path;
+        std::fs::rename(&self.path, &path)?;
+        self.path = path;
+        Ok(())
     }
 
     /// Opens `path` for appending.

@@ -7,6 +7,8 @@
 //!
 //! A worker's child processes, such as a script's data loaders, count too.
 
+use std::path::Path;
+
 use convoy_process::python::TEARDOWN_PROCESS_NAME;
 
 use crate::limits::Violation;
@@ -27,6 +29,29 @@ pub(crate) fn violation(pid: u32, limit_mib: u64) -> Option<Violation> {
 pub(crate) fn share_bytes(limit_mib: Option<u64>, slots: u32) -> u64 {
     let limit = limit_mib.map_or(u64::MAX, |mib| mib.saturating_mul(MIB));
     limit.min(convoy_process::memory_limit_bytes() / u64::from(slots.max(1)))
+}
+
+/// What this node's processes can still allocate, given the host's memory and the agent's cgroups.
+pub(crate) fn available_bytes() -> u64 {
+    let host = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let limits = convoy_process::cgroup_files("memory", ["memory.limit_in_bytes", "memory.max"]);
+    let cgroups = limits.iter().filter_map(|file| available_in_cgroup(file));
+    cgroups.fold(sum_fields(&host, ["MemAvailable:"]), u64::min)
+}
+
+/// `None` if the cgroup has no limit.
+fn available_in_cgroup(limit_file: &Path) -> Option<u64> {
+    let limit = std::fs::read_to_string(limit_file).ok()?;
+    let limit: u64 = limit.trim().parse().ok()?;
+    let statistics = std::fs::read_to_string(limit_file.with_file_name("memory.stat")).ok()?;
+    let mut used = 0;
+    for (name, bytes) in statistics.lines().filter_map(|line| line.split_once(' ')) {
+        // The names of cgroup v2, and those of v1.
+        if ["anon", "shmem", "total_rss", "total_shmem"].contains(&name) {
+            used += bytes.parse::<u64>().ok()?;
+        }
+    }
+    Some(limit.saturating_sub(used))
 }
 
 /// The process's non-reclaimable memory, or `None` if it has exited.
@@ -81,7 +106,7 @@ fn parse_used_bytes(status: &str) -> u64 {
 }
 
 /// Adds up fields whose values are in KiB, and returns bytes.
-fn sum_fields(status: &str, names: [&str; 3]) -> u64 {
+fn sum_fields<const N: usize>(status: &str, names: [&str; N]) -> u64 {
     names
         .iter()
         .filter_map(|name| {

@@ -27,7 +27,7 @@ use crate::interface::{interface_address, interface_name};
 use crate::limits::{DiskHistories, NodeLimits};
 use crate::preflight::Preflight;
 use crate::sandbox::{NoSandbox, Sandboxes};
-use crate::worker_process::{DataPlane, WorkerContext};
+use crate::worker_process::{DataPlane, Standbys, WorkerContext};
 
 pub(crate) struct Settings {
     /// The message with which the agent introduces itself whenever it connects to a coordinator.
@@ -195,10 +195,7 @@ fn worker_context(
         convoy_files::ensure_folder(log_dir)?;
     }
     let input_dir = config.input_dir.as_deref().map(absolute).transpose()?;
-    let input_dir = input_dir.or_else(Store::folder_from_env);
-    // A hidden folder, since users' relative paths also start in the work folder.
-    let input_dir =
-        input_dir.unwrap_or_else(|| work_dir.join(convoy_cleanup::names::INPUTS_FOLDER));
+    let input_dir = input_dir.unwrap_or_else(|| default_input_dir(&work_dir));
     crate::migrations::protect_specs(&work_dir);
     // Non-admins may never access these paths, wherever they are.
     let private = [
@@ -243,6 +240,7 @@ fn worker_context(
         environments: config.environments.clone(),
         rendezvous: RendezvousTable::default(),
         watched: WatchedWorkers::default(),
+        standbys: Standbys::default(),
         disk_histories: DiskHistories::default(),
         limits: NodeLimits::new(config, slots),
         memory_share_bytes: crate::memory::share_bytes(config.worker_memory_limit_mib, slots),
@@ -252,6 +250,12 @@ fn worker_context(
         peer_access: PeerAccess::new(config.member_nvlink),
         preflight: Preflight::default(),
     })
+}
+
+fn default_input_dir(work_dir: &Path) -> PathBuf {
+    // A hidden folder, since users' relative paths also start in the work folder.
+    let hidden = || work_dir.join(convoy_cleanup::names::INPUTS_FOLDER);
+    Store::folder_from_env().unwrap_or_else(hidden)
 }
 
 /// The addresses that this host must keep for its workers to be reachable: `listen`, and also

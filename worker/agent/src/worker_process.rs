@@ -2,6 +2,7 @@
 //! node, launches and monitors the process, and reports how it exited.
 
 mod launch;
+mod standbys;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -31,7 +32,9 @@ use crate::oom_kills::OomKills;
 use crate::preflight::{CheckFailure, Preflight};
 use crate::sandbox::{NoSandbox, Sandboxes};
 
-use launch::{LaunchError, RunningWorker, launch, launch_failure_report};
+use launch::{LaunchError, RunningWorker, StandbyPlan, launch, launch_failure_report};
+use standbys::StandbyKeeper;
+pub(crate) use standbys::Standbys;
 
 /// The worker executable, which is installed next to the agent's.
 const WORKER_BINARY: &str = "convoy-worker";
@@ -76,6 +79,7 @@ pub(crate) struct WorkerContext {
     pub(crate) preflight: Preflight,
     pub(crate) rendezvous: RendezvousTable,
     pub(crate) watched: WatchedWorkers,
+    pub(crate) standbys: Standbys,
 }
 
 impl WorkerContext {
@@ -135,7 +139,7 @@ pub(crate) struct DataPlane {
 /// `may_use_whole_node` is set if the worker's job holds every slot of this node and the leading
 /// coordinator supports restarting workers. A sandboxed worker may then get access to all GPUs.
 pub(crate) async fn run_worker(
-    context: &WorkerContext,
+    context: &Arc<WorkerContext>,
     inputs: &Arc<Inputs>,
     assignment: &Assignment,
     may_use_whole_node: bool,
@@ -143,10 +147,11 @@ pub(crate) async fn run_worker(
     on_started: impl FnOnce(StartedWorker, Child),
 ) -> ExitReport {
     let worker = &assignment.worker;
+    let keeper = StandbyKeeper::new(context, assignment);
     let launched = tokio::select! {
         biased;
         _ = &mut stop => Err(LaunchError::Stopped),
-        launched = launch(context, inputs, assignment, may_use_whole_node) => launched,
+        launched = launch(context, inputs, assignment, may_use_whole_node, &keeper) => launched,
     };
     let mut running = match launched {
         Ok(running) => running,
@@ -181,13 +186,21 @@ pub(crate) async fn run_worker(
         .supervised
         .as_ref()
         .and_then(SupervisedCommand::watch_files);
+    let (socket, plan) = (
+        running.socket.take(),
+        StandbyPlan::new(assignment, &running),
+    );
     let violation = tokio::select! {
-        violation = supervise(context, &mut running, stop) => violation,
+        violation = supervise(context, &mut running, pid, stop) => violation,
+        never = keeper.serve(pid, socket, plan) => match never {},
         never = context.watched.follow(worker, watch_files) => match never {},
         never = oom_kills.watch() => match never {},
     };
     if let Some(violation) = &violation {
         tracing::warn!(%worker, %violation, "a worker was killed");
+    }
+    if running.child.exit().is_some_and(|exit| !exit.success) {
+        keeper.await_replacement();
     }
     report_exit(context, running, start_report, violation, oom_kills).await
 }
@@ -245,6 +258,7 @@ async fn report_exit(
 async fn supervise(
     context: &WorkerContext,
     running: &mut RunningWorker,
+    worker_pid: u32,
     stop: impl Future<Output = ()>,
 ) -> Option<Violation> {
     let (child, cgroup) = (&running.child, running.cgroup.as_ref());
@@ -270,6 +284,9 @@ async fn supervise(
         // A supervisor or a sandbox's launcher forwards SIGTERM to its children itself.
         if running.supervised.is_some() {
             child.begin_relayed_stop(SUPERVISOR_GRACE);
+        } else if is_suspended(worker_pid) {
+            // It can't handle SIGTERM, so its replacement would wait for the whole grace period.
+            child.begin_stop(Duration::ZERO);
         } else if running.sandbox.is_some() {
             child.begin_relayed_stop(context.stop_grace);
         } else {
@@ -290,4 +307,11 @@ async fn supervise(
     }
     let _ = (&mut running.exited).await;
     Some(violation)
+}
+
+/// Whether the process is stopped by a signal or a debugger.
+fn is_suspended(pid: u32) -> bool {
+    let process = procfs::process::Process::new(pid.cast_signed());
+    let status = process.and_then(|process| process.stat());
+    status.is_ok_and(|status| matches!(status.state, 'T' | 't'))
 }

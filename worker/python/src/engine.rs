@@ -46,6 +46,7 @@ use crate::link::Link;
 use crate::rank_step::computed_shards;
 use crate::slot::Slot;
 use crate::spares::PendingChecks;
+use crate::standby::StandbyRequest;
 use crate::state::{EngineState, digest_of_text};
 use crate::tensor::TensorBuffer;
 
@@ -92,6 +93,7 @@ pub(crate) struct ScriptEngine {
     pub(crate) canary: Option<StateDigest>,
     pub(crate) pending: PendingChecks,
     pub(crate) latest: LatestStep,
+    pub(crate) standby_request: StandbyRequest,
     /// Set while steps are being profiled.
     pub(crate) profiler: Option<Profiler>,
 }
@@ -187,6 +189,7 @@ impl Engine for ScriptEngine {
         } else {
             self.train_step(request)
         };
+        self.standby_request.after_step();
         result.map_err(|error| failure::in_step(error, request.tag.step, None))
     }
 

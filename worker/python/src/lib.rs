@@ -36,6 +36,7 @@ mod shard_sizes;
 mod slot;
 mod spares;
 mod stacks;
+mod standby;
 mod state;
 mod step;
 mod teardown;
@@ -50,12 +51,17 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use convoy_common::diagnostic::Diagnostic;
+use convoy_common::spec::Reproducibility;
+use convoy_engine::EngineLoader;
+use convoy_output::eprint_line;
 use convoy_process::{Signal, die_with_parent};
 use convoy_runtime::{ReplayArguments, WorkerArguments};
 use pyo3::prelude::*;
 
 use crate::finish::FinishArguments;
+use crate::interface::calls;
 use crate::load::ScriptLoader;
+use crate::standby::StandbyArguments;
 use crate::trial::TrialArguments;
 
 /// How long the process may take to exit. A script's exit handlers may need time to upload logs.
@@ -79,6 +85,8 @@ enum Command {
     Replay(ReplayArguments),
     /// Run the rest of a Trainer script, with the result of its job.
     Finish(FinishArguments),
+    /// Prepare to become a worker.
+    StandBy(StandbyArguments),
 }
 
 #[pymodule(gil_used = true)]
@@ -103,7 +111,7 @@ fn run_worker(module: &Bound<'_, PyModule>) -> PyResult<()> {
 fn run_and_report(arguments: Arguments) -> u8 {
     let trial = match &arguments.command {
         Some(Command::Check(trial)) => Some(trial.clone()),
-        Some(Command::Replay(_) | Command::Finish(_)) | None => None,
+        Some(Command::Replay(_) | Command::Finish(_) | Command::StandBy(_)) | None => None,
     };
     let mut exit_code = 0;
     let result = convoy_runtime::catch_failure(|| {
@@ -125,6 +133,7 @@ fn run(arguments: Arguments) -> anyhow::Result<u8> {
         Some(Command::Check(trial)) => trial.parent_pid,
         Some(Command::Replay(replay)) => replay.parent_pid,
         Some(Command::Finish(finish)) => finish.parent_pid,
+        Some(Command::StandBy(standby)) => standby.parent_pid,
         None => arguments.worker.parent_pid,
     };
     if let Some(parent) = parent {
@@ -144,31 +153,64 @@ fn run(arguments: Arguments) -> anyhow::Result<u8> {
                 },
             )?;
         }
-        None => work(arguments.worker)?,
+        Some(Command::StandBy(standby)) => {
+            standby::take_socket()?;
+            stand_by(&standby)?;
+        }
+        None => {
+            standby::take_socket()?;
+            work(arguments.worker)?;
+        }
     }
     Ok(0)
 }
 
+fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
+    run_with_session(arguments.gpu, |loader| {
+        convoy_runtime::run(arguments, || Ok(loader))
+    })
+}
+
+fn stand_by(arguments: &StandbyArguments) -> anyhow::Result<()> {
+    let spec = convoy_runtime::read_spec(&arguments.spec_file)?;
+    let agent = arguments.parent_pid;
+    if arguments.gpu {
+        calls::import_torch(spec.training.reproducibility == Reproducibility::Bitwise)?;
+        let activation = standby::wait_for_activation(agent);
+        calls::update_environment(activation.environment)?;
+        return work(activation.arguments);
+    }
+    calls::find_temporary_folder()?;
+    standby::hold_effects()?;
+    let on_gpu = false;
+    run_with_session(on_gpu, move |loader| {
+        let activation = move || standby::wait_for_activation(agent);
+        convoy_runtime::stand_by(spec, agent, loader, activation)
+    })
+}
+
 /// Runs the session on a new thread, and the script on this one: scripts expect Python's main
 /// thread, for example to set signal handlers.
-fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
+fn run_with_session(
+    on_gpu: bool,
+    session: impl FnOnce(Arc<dyn EngineLoader>) -> anyhow::Result<()> + Send + 'static,
+) -> anyhow::Result<()> {
     // Deferred teardown is for CPU workers only: it would keep a GPU busy after the agent has seen
     // the exit and considers the GPU free.
-    let deferred = (!arguments.gpu).then(teardown::defer).transpose();
+    if !on_gpu && let Err(error) = teardown::defer() {
+        eprint_line(format_args!(
+            "cannot set up fast exit: {error}; if this worker is killed, other workers will take \
+             slightly longer to notice"
+        ));
+    }
     let (main_thread, tasks) = mpsc::channel();
     let loader = Arc::new(ScriptLoader {
-        on_gpu: arguments.gpu,
+        on_gpu,
         main_thread,
     });
-    let prepare = move || {
-        if let Err(error) = deferred {
-            tracing::warn!(%error, "cannot set up fast exit; if this worker is killed, other workers will take slightly longer to notice");
-        }
-        Ok(loader as _)
-    };
     let session = std::thread::Builder::new()
         .name("session".to_owned())
-        .spawn(move || convoy_runtime::run(arguments, prepare).inspect_err(|_| exit_soon()))?;
+        .spawn(move || session(loader).inspect_err(|_| exit_soon()))?;
     // Run the tasks that the session sends through `loader`, until the loader is dropped.
     tasks.into_iter().for_each(|task| task());
     let result = session.join();

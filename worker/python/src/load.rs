@@ -37,6 +37,7 @@ use crate::script_batches::ScriptBatches;
 use crate::shard_sizes;
 use crate::spares::PendingChecks;
 use crate::stacks;
+use crate::standby::StandbyRequest;
 use crate::state::EngineState;
 use crate::watchdog::OPENING_DATA;
 
@@ -183,6 +184,7 @@ impl ScriptEngine {
             canary: None,
             pending: PendingChecks::default(),
             latest: LatestStep::default(),
+            standby_request: StandbyRequest::default(),
             profiler: None,
         };
         engine.metric_names = engine.find_metric_names()?;

@@ -79,9 +79,11 @@ pub(crate) struct WorkerConfig {
 }
 
 impl WorkerArguments {
+    /// `token` is the value of [`TOKEN_VARIABLE`].
+    ///
     /// # Errors
     /// If an id is malformed, or the spec or the cluster key can't be read.
-    pub(crate) fn config(self) -> anyhow::Result<WorkerConfig> {
+    pub(crate) fn config(self, token: Option<String>) -> anyhow::Result<WorkerConfig> {
         let (Some(coordinator), Some(job), Some(worker), Some(incarnation), Some(spec_file)) = (
             self.coordinator,
             self.job,
@@ -96,8 +98,8 @@ impl WorkerArguments {
             worker: WorkerId(worker),
             incarnation: Incarnation(incarnation),
         };
-        let (access, credentials) =
-            access_and_credentials(Access::open(self.cluster_key.as_deref(), self.insecure)?)?;
+        let access = Access::open(self.cluster_key.as_deref(), self.insecure)?;
+        let (access, credentials) = access_and_credentials(access, token)?;
         let mut coordinators = coordinator.with_credentials(credentials);
         coordinators.raise_epoch(ClusterEpoch(self.cluster_epoch));
         let mut listen_host = self.listen_host.unwrap_or(self.advertised_host);
@@ -121,12 +123,12 @@ impl WorkerArguments {
 
 /// Returns the access policy for the ring and the credentials for the coordinators. A worker with
 /// only a token uses a random key, which admits no peer, until it receives its job's key.
-fn access_and_credentials(access: Access) -> anyhow::Result<(Access, Credentials)> {
+fn access_and_credentials(
+    access: Access,
+    token: Option<String>,
+) -> anyhow::Result<(Access, Credentials)> {
     let credentials = access.credentials();
-    let Some(token) = std::env::var(TOKEN_VARIABLE)
-        .ok()
-        .filter(|token| !token.is_empty())
-    else {
+    let Some(token) = token.filter(|token| !token.is_empty()) else {
         return Ok((access, credentials));
     };
     let key = access

@@ -21,13 +21,19 @@ mod training_thread;
 pub mod watchdog;
 mod write_retry;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
+use convoy_access::TOKEN_VARIABLE;
+use convoy_common::spec::JobSpec;
 use convoy_engine::EngineLoader;
 use convoy_process::{ShutdownRequest, ShutdownSignal, listen_for_shutdown};
 use convoy_telemetry::LogTarget;
-use tokio::sync::mpsc;
+use tokio::runtime::Runtime;
+use tokio::sync::{mpsc, oneshot};
+
+use session::loading::Loading;
 
 pub use arguments::{WorkerArguments, read_spec};
 pub use failure::{catch_failure, diagnose_error, exit_code, report_failure};
@@ -47,18 +53,59 @@ pub fn run(
     prepare: impl FnOnce() -> anyhow::Result<Arc<dyn EngineLoader>>,
 ) -> anyhow::Result<()> {
     let agent = arguments.parent_pid;
-    let config = arguments.config()?;
+    let config = arguments.config(std::env::var(TOKEN_VARIABLE).ok())?;
     let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
     label.set(format!("worker {}", config.me.worker));
     out_of_memory::watch_panics();
     let signals = shutdown_signals(agent)?;
     let loader = prepare()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    async_runtime()?.block_on(session::run(config, loader, None, signals, &label))
+}
+
+/// What makes a standby a worker: the flags and the environment that a new worker would get.
+pub struct Activation {
+    pub arguments: WorkerArguments,
+    pub environment: BTreeMap<String, String>,
+}
+
+/// Like [`run`] for a *standby*, which loads the job while it waits for `activation` to return.
+/// Until then it has no port, no token and no session.
+///
+/// # Errors
+/// As [`run`], and if loading fails.
+pub fn stand_by(
+    spec: JobSpec,
+    agent: Option<u32>,
+    loader: Arc<dyn EngineLoader>,
+    activation: impl FnOnce() -> Activation + Send + 'static,
+) -> anyhow::Result<()> {
+    let label = convoy_telemetry::init(&LogTarget::Stderr, "info")?;
+    label.set("standby".to_owned());
+    out_of_memory::watch_panics();
+    let signals = shutdown_signals(agent)?;
+    let (sender, receiver) = oneshot::channel();
+    std::thread::Builder::new()
+        .name("activation".to_owned())
+        .spawn(move || drop(sender.send(activation())))?;
+    async_runtime()?.block_on(async {
+        let mut loading = Loading::start(spec, Arc::clone(&loader))?;
+        let mut activation = tokio::select! {
+            activation = receiver => activation?,
+            failure = loading.failure() => bail!(failure),
+        };
+        let token = activation.environment.remove(TOKEN_VARIABLE);
+        let config = activation.arguments.config(token)?;
+        label.set(format!("worker {}", config.me.worker));
+        session::run(config, loader, Some(loading), signals, &label).await
+    })
+}
+
+fn async_runtime() -> anyhow::Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
-        .context("cannot start the async runtime")?;
-    runtime.block_on(session::run(config, loader, signals, &label))
+        .context("cannot start the async runtime")
 }
 
 /// Returns the signals on which this worker shuts down. While its agent is alive, signals from

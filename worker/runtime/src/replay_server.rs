@@ -12,7 +12,6 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
-use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
 use convoy_common::spec::JobSpec;
 use convoy_data::stream::WaitCheck;
 use convoy_engine::EngineLoader;
@@ -26,9 +25,6 @@ use hangs::{HangWatch, Task};
 /// The flags with which a command starts a worker that computes steps again.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ReplayArguments {
-    /// The job's id.
-    #[arg(long)]
-    job: String,
     /// The job spec as JSON.
     #[arg(long)]
     spec_file: PathBuf,
@@ -72,11 +68,6 @@ fn serve(
     }
 
     let spec = read_spec(&arguments.spec_file)?;
-    let me = WorkerRef {
-        job: JobId::try_from(arguments.job.clone())?,
-        worker: WorkerId(0),
-        incarnation: Incarnation(0),
-    };
     let watch = HangWatch::new(&spec);
     thread::scope(|scope| {
         let _serving = Serving(&watch);
@@ -90,13 +81,12 @@ fn serve(
         watchdog
             .spawn_scoped(scope, report_hang)
             .context("cannot start the thread that watches for hangs")?;
-        answer_requests(spec, me, loader, &watch, send)
+        answer_requests(spec, loader, &watch, send)
     })
 }
 
 fn answer_requests(
     spec: JobSpec,
-    me: WorkerRef,
     loader: &dyn EngineLoader,
     watch: &HangWatch,
     send: SendReply<'_>,
@@ -111,7 +101,7 @@ fn answer_requests(
         Ok(())
     });
     files.set_wait_check(&wait_check);
-    let mut replay = Replay::load(spec, &files, me, loader, Arc::clone(&watch.progress))?;
+    let mut replay = Replay::load(spec, &files, loader, Arc::clone(&watch.progress))?;
     let mut send_step = |reply: &Reply| {
         if let Reply::Stepped { step, .. } = reply {
             watch.set_step(*step);

@@ -44,7 +44,7 @@ use crate::training_thread::{
 use crate::write_retry::WriteErrors;
 use groups::GroupHandle;
 use last_save::LastSave;
-use loading::LoadingMonitor;
+use loading::{Loading, LoadingMonitor};
 use ring_keys::RingKeys;
 
 /// How long to retry connecting to the coordinators. It is long because training continues without
@@ -68,17 +68,18 @@ enum ExitReason {
     SessionLost { reason: String },
 }
 
-/// Runs the worker until the coordinator orders it to finish or a signal arrives.
+/// Runs the worker until the coordinator orders it to finish or a signal arrives. A standby passes
+/// its `loading`; other workers start that once a coordinator has accepted them.
 ///
 /// # Errors
 /// If the coordinators are unreachable or reject this worker, or if the worker fails.
 pub(crate) async fn run(
     args: WorkerConfig,
     loader: Arc<dyn EngineLoader>,
+    loading: Option<Loading>,
     mut signals: mpsc::UnboundedReceiver<ShutdownSignal>,
     label: &Label,
 ) -> anyhow::Result<()> {
-    let (files, loading) = LoadingMonitor::start(&args.spec)?;
     let (listener, relay_port) = listen(&args).await?;
     let port = relay_port
         .as_ref()
@@ -97,15 +98,17 @@ pub(crate) async fn run(
     let membership = Membership::new(args.me.clone());
     let checkpoint_root = args.spec.checkpoints.folder.clone();
     let elastic = args.spec.elastic.clone();
-    let (training_thread, outputs) =
-        TrainingThread::start(args.spec, files, args.me, listener, Arc::clone(&loader))
-            .context("cannot start the training thread")?;
+    let loading = match loading {
+        Some(loading) => loading,
+        None => Loading::start(args.spec, Arc::clone(&loader))?,
+    };
+    let training_thread = loading.thread.assign(args.me, listener);
     let TrainingOutputs {
         events,
         progress,
         liveness,
         write_errors,
-    } = outputs;
+    } = loading.outputs;
     let mut worker = Worker {
         membership,
         training_thread,
@@ -122,7 +125,7 @@ pub(crate) async fn run(
         reporter,
         sent_reports: SentReports::default(),
         dataset: None,
-        loading,
+        loading: loading.monitor,
         label,
         current_group: GroupHandle::default(),
         next_group: GroupHandle::default(),

@@ -82,7 +82,7 @@ pub struct Grant {
 }
 
 /// The program to run in a sandbox. Its parent is the sandbox's init process (pid 1), and it
-/// inherits only stdout and stderr.
+/// inherits only its standard streams.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Program {
     pub path: PathBuf,
@@ -90,6 +90,8 @@ pub struct Program {
     /// May hold secrets.
     pub environment: BTreeMap<String, OsString>,
     pub working_dir: PathBuf,
+    /// Whether its standard input is the launcher's socket. Otherwise that is empty.
+    pub has_socket: bool,
 }
 
 /// Everything that exists in a sandbox, besides its own `/proc` and an empty `/tmp`.

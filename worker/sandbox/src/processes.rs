@@ -143,12 +143,17 @@ fn init(user: u32, group: u32) -> Result<c_int> {
 }
 
 fn start(program: &Program) -> Result<u32> {
+    let input = if program.has_socket {
+        Stdio::inherit()
+    } else {
+        Stdio::null()
+    };
     let child = Command::new(&program.path)
         .args(&program.arguments)
         .env_clear()
         .envs(&program.environment)
         .current_dir(&program.working_dir)
-        .stdin(Stdio::null())
+        .stdin(input)
         .spawn()
         .with_context(|| format!("cannot start {}", program.path.display()))?;
     Ok(child.id())

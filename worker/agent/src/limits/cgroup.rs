@@ -87,10 +87,10 @@ impl Cgroups {
         self.create_limited(&name, limits)
     }
 
-    /// Creates a cgroup for installing a job's packages. Each gets a new name, since the previous
-    /// one may still be being removed in the background.
-    pub(crate) fn create_for_build(&self, limits: WorkerLimits) -> Result<WorkerCgroup, FileError> {
-        self.create_limited(&format!("{WORKER_PREFIX}build-{:x}", random_u64()), limits)
+    /// Creates a cgroup for a standby, or for installing a job's packages. Each gets a new name,
+    /// since the previous one may still be being removed in the background.
+    pub(crate) fn create_unnamed(&self, limits: WorkerLimits) -> Result<WorkerCgroup, FileError> {
+        self.create_limited(&format!("{WORKER_PREFIX}{:x}", random_u64()), limits)
     }
 
     fn create_limited(&self, name: &str, limits: WorkerLimits) -> Result<WorkerCgroup, FileError> {

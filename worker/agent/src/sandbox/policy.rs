@@ -122,6 +122,8 @@ pub(crate) struct WorkerNeeds<'a> {
     pub(crate) gpus: &'a [PathBuf],
     /// Whether `gpus` includes the GPUs of the job's other workers or ranks on this node.
     pub(crate) can_open_peers: bool,
+    /// Whether the worker talks to the agent through its standard input.
+    pub(crate) has_socket: bool,
     pub(crate) limits: WorkerLimits,
 }
 
@@ -179,6 +181,7 @@ impl Sandboxes {
             arguments: arguments.collect(),
             environment,
             working_dir: command.get_current_dir().unwrap_or(Path::new(HOME)).into(),
+            has_socket: needs.has_socket,
         });
         Ok(SandboxProcess::new(&policy, scratch)?)
     }
@@ -204,6 +207,7 @@ impl Sandboxes {
             arguments: command.get_args().map(OsString::from).collect(),
             environment,
             working_dir: command.get_current_dir().unwrap_or(Path::new(HOME)).into(),
+            has_socket: false,
         });
         Ok(SandboxProcess::new(&policy, scratch)?)
     }

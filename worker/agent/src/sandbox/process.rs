@@ -3,7 +3,7 @@
 //! in it.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -27,6 +27,8 @@ pub(crate) struct SandboxProcess {
     scratch: Arc<Scratch>,
     /// A pidfd of the sandbox's first process, which ends last.
     init: Option<OwnedFd>,
+    /// Set once the sandbox has started.
+    worker_pid: Option<u32>,
 }
 
 impl SandboxProcess {
@@ -40,6 +42,7 @@ impl SandboxProcess {
             message: policy.message()?,
             scratch,
             init: None,
+            worker_pid: None,
         };
         Ok((process, command))
     }
@@ -50,8 +53,11 @@ impl SandboxProcess {
 
     /// Sends the policy to the launcher, waits for the sandbox to start, and returns the worker's
     /// pid. Returns `None` if the launcher or the worker has already exited; the launcher's exit
-    /// status then gives the reason.
+    /// status then gives the reason. A second call only returns the pid.
     pub(crate) async fn start(&mut self, launcher: u32) -> Option<u32> {
+        if self.worker_pid.is_some() {
+            return self.worker_pid;
+        }
         self.socket.write_all(&self.message).await.ok()?;
         // A byte arrives once the sandbox has started; its value is irrelevant.
         self.socket.read_u8().await.ok()?;
@@ -62,7 +68,14 @@ impl SandboxProcess {
         };
         let init = Pid::from_raw(init.try_into().ok()?)?;
         self.init = pidfd_open(init, PidfdFlags::empty()).ok();
-        Some(worker)
+        self.worker_pid = Some(worker);
+        self.worker_pid
+    }
+
+    /// The socket to a worker that [has one](convoy_sandbox::Program::has_socket). Use it only after
+    /// [`Self::start`].
+    pub(crate) fn worker_socket(&self) -> io::Result<UnixStream> {
+        UnixStream::from_std(self.socket.as_fd().try_clone_to_owned()?.into())
     }
 
     /// Call after the launcher has exited. Waits until all processes in the sandbox have exited, so

@@ -2,69 +2,38 @@
 //! folders and GPUs, and puts the process into its cgroup and sandbox.
 
 mod disk_errors;
+mod errors;
 mod program;
 mod python;
+mod standby;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::os::fd::OwnedFd;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
 use convoy_client::inputs::run_on_thread;
-use convoy_common::exit::ExitCause;
 use convoy_common::ids::WorkerRef;
-use convoy_common::spec::SpecErrors;
-use convoy_process::{Child, PROCESS_LIMIT_VARIABLE, SiblingError, SpawnError};
-use convoy_session::agent::{Assignment, ExitReport};
+use convoy_process::{Child, PROCESS_LIMIT_VARIABLE};
+use convoy_session::agent::Assignment;
+use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 
 use super::WorkerContext;
+use super::standbys::StandbyKeeper;
 use crate::commands::SupervisedCommand;
-use crate::errors::error_text;
 use crate::folders::JobFolders;
-use crate::gpus::{Admission, GpuLease, GpuLeaseError, NCCL_HOST};
+use crate::gpus::{Admission, GpuLease, NCCL_HOST};
 use crate::inputs::{Inputs, StagedInputs};
 use crate::limits::{DiskMonitor, WorkerCgroup, WorkerLimits};
 use crate::log_file::LogFile;
-use crate::packages::UvFailure;
-use crate::preflight::CheckFailure;
 use crate::sandbox::{SandboxProcess, WorkerNeeds};
+use errors::log_error;
+pub(super) use errors::{LaunchError, launch_failure_report};
 use program::Program;
 use python::JobPython;
-
-/// Why a worker process could not be started.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum LaunchError {
-    #[error("the job spec is invalid: {0}")]
-    Spec(#[from] SpecErrors),
-    #[error("{}", error_text(.0))]
-    Inputs(anyhow::Error),
-    #[error(transparent)]
-    Files(#[from] convoy_files::FileError),
-    #[error("cannot open the worker's log in {folder}: {source}")]
-    Log { folder: PathBuf, source: io::Error },
-    #[error(transparent)]
-    Missing(#[from] SiblingError),
-    #[error(transparent)]
-    Check(#[from] CheckFailure),
-    #[error("{0}; use --worker-binary to choose another worker binary")]
-    Spawn(#[from] SpawnError),
-    #[error(transparent)]
-    NoGpu(#[from] GpuLeaseError),
-    #[error("cannot prepare the worker's sandbox: {}", error_text(.0))]
-    Sandbox(anyhow::Error),
-    #[error("{}", error_text(.0))]
-    Supervisor(anyhow::Error),
-    #[error("cannot install the job's packages: {}", error_text(.0))]
-    Packages(anyhow::Error),
-    #[error(
-        "no Python was found for the environment {0:?} on this node; an admin must correct \
-         [environments] in the agent's configuration"
-    )]
-    NoEnvironment(String),
-    #[error("the worker was stopped during startup")]
-    Stopped,
-}
+pub(super) use standby::{Standby, StandbyPlan};
 
 pub(super) struct RunningWorker {
     /// The worker, or the launcher of its sandbox.
@@ -78,120 +47,165 @@ pub(super) struct RunningWorker {
     pub(super) disks: DiskMonitor,
     /// Set if the job runs a user's command, in which case `child` is that command's supervisor.
     pub(super) supervised: Option<SupervisedCommand>,
+    /// Set for a script, which asks for a standby through it.
+    pub(super) socket: Option<UnixStream>,
     /// Keeps the job's inputs from being evicted while the process runs.
-    _inputs: Arc<StagedInputs>,
-    _python: JobPython,
-    _admission: Admission,
+    job: Arc<JobResources>,
+    _admission: Option<Admission>,
 }
 
-/// What a worker has been given before its process starts.
-struct Resources {
+/// What all workers of a job on this node have in common.
+struct JobResources {
     staged: Arc<StagedInputs>,
     folders: JobFolders,
     python: JobPython,
+}
+
+/// What a worker has been given before its process starts. A standby has only `job`.
+struct Resources {
+    job: Arc<JobResources>,
     gpu: Option<GpuLease>,
-    admission: Admission,
+    admission: Option<Admission>,
 }
 
-/// Builds the exit report of a worker that never started, with any log lines that explain why.
-pub(super) fn launch_failure_report(worker: &WorkerRef, error: LaunchError) -> ExitReport {
-    let description = format!("could not be started: {error}");
-    let mut report = ExitReport::not_started(worker.clone(), description);
-    if error.is_disk_error() {
-        report.cause = ExitCause::DiskUnusable;
+impl Resources {
+    fn has_all_gpus(&self) -> bool {
+        let admission = self.admission.as_ref();
+        admission.is_some_and(|admission| admission.has_all_gpus)
     }
-    if let LaunchError::Packages(error) = &error
-        && let Some(failure) = error.downcast_ref::<UvFailure>()
-    {
-        report.last_lines.clone_from(&failure.last_lines);
-        if failure.is_over_limit {
-            report.cause = ExitCause::OverLimit;
-        }
-    }
-    if let LaunchError::Check(failure) = error {
-        match failure {
-            CheckFailure::Failed {
-                last_lines, log, ..
-            } => (report.last_lines, report.log_path) = (last_lines, Some(log)),
-            CheckFailure::TimedOut { log, .. } => report.log_path = Some(log),
-            CheckFailure::Log { .. }
-            | CheckFailure::Spawn(_)
-            | CheckFailure::Libtorch(_)
-            | CheckFailure::Python(_) => {}
-        }
-    }
-    report
 }
 
-/// Acquires the worker's resources and spawns its process. Dropping the future leaves no process
-/// behind.
+/// A process that is ready to start, in its sandbox if it needs one.
+struct Prepared {
+    command: Command,
+    supervised: Option<SupervisedCommand>,
+    sandbox: Option<SandboxProcess>,
+    socket: Option<UnixStream>,
+    limits: WorkerLimits,
+}
+
+/// Acquires the worker's resources, and activates the job's standby or spawns a process. Dropping
+/// the future leaves no process behind.
 pub(super) async fn launch(
     context: &WorkerContext,
     inputs: &Arc<Inputs>,
     assignment: &Assignment,
     may_use_whole_node: bool,
+    keeper: &StandbyKeeper,
 ) -> Result<RunningWorker, LaunchError> {
-    let sandboxes = context.sandboxes_for(assignment);
     let resources = acquire(context, inputs, assignment, may_use_whole_node).await?;
+    let program = Program::new(context, inputs, assignment, &resources).await?;
+    if let Some(standby) = keeper.take().await
+        && standby.suits(&resources)
+    {
+        return standby.activate(context, assignment, resources).await;
+    }
+    let prepared = prepare(context, assignment, &resources, program)?;
+    let sandbox = prepared.sandbox.as_ref();
+    let disks = monitor_disks(context, assignment, &resources.job.folders, sandbox).await;
+
+    // No `await` below this line, so that a cancelled launch can't leak a process.
     let worker = &assignment.worker;
-    let folders = &resources.folders;
+    let cgroups = context.limits.cgroups.as_ref();
+    let cgroup = cgroups
+        .map(|cgroups| cgroups.create(worker, prepared.limits))
+        .transpose()?;
+    let logs = &resources.job.folders.logs;
+    let log = LogFile::open(logs, worker).map_err(log_error(logs))?;
+    let mut running = spawn(context, prepared, resources, cgroup, log)?;
+    running.disks = disks;
+    Ok(running)
+}
+
+fn prepare(
+    context: &WorkerContext,
+    assignment: &Assignment,
+    resources: &Resources,
+    program: Program,
+) -> Result<Prepared, LaunchError> {
     let Program {
         mut command,
         supervised,
-    } = Program::new(context, inputs, assignment, &resources).await?;
+    } = program;
+    let JobResources {
+        folders, python, ..
+    } = &*resources.job;
+    let sandboxes = context.sandboxes_for(assignment);
     let limits = (context.limits).for_worker(folders.spec.slots_per_worker());
     if sandboxes.is_some() || context.limits.cgroups.is_some() {
         command.env(PROCESS_LIMIT_VARIABLE, limits.processes.to_string());
     }
-    // `outputs` collects the folders that the worker writes to. Their disks are monitored below.
-    let (mut outputs, mut sandbox) = (folders.outputs(&worker.job), None);
+    let has_socket = supervised.is_none() && folders.spec.python.is_some();
+    let mut sandbox = None;
     if let Some(sandboxes) = sandboxes {
-        let host = separate_nccl_host(worker, &resources);
+        let host = separate_nccl_host(&assignment.worker, resources);
         command.envs(host.as_ref().map(|host| (NCCL_HOST, host)));
         let needs = WorkerNeeds {
             assignment,
             command: &command,
-            python: resources.python.installation.as_ref(),
-            packages: resources.python.package_folders(),
-            inputs: readable_inputs(assignment, &resources),
-            outputs: &outputs,
+            python: python.installation.as_ref(),
+            packages: python.package_folders(),
+            inputs: readable_inputs(assignment, &resources.job),
+            outputs: &folders.outputs(&assignment.worker.job),
             data: folders.spec.data_locations(),
-            gpus: &device_files(context, &resources),
-            can_open_peers: resources.admission.has_all_gpus || host.is_some(),
+            gpus: &device_files(context, resources),
+            can_open_peers: resources.has_all_gpus() || host.is_some(),
+            has_socket,
             limits,
         };
         let prepared = sandboxes.prepare(context, &needs);
         let (process, launcher) = prepared.map_err(LaunchError::Sandbox)?;
-        outputs.extend(process.temporary_folders());
         // From here on, `command` starts the sandbox's launcher, which then runs the worker.
         (command, sandbox) = (launcher, Some(process));
     }
-    outputs.push(folders.logs.clone());
-    let disks = monitor_disks(context, assignment, limits, outputs).await;
+    let socket = has_socket.then(|| connect(&mut command, sandbox.as_ref()));
+    Ok(Prepared {
+        socket: socket.transpose().map_err(LaunchError::Socket)?,
+        command,
+        supervised,
+        sandbox,
+        limits,
+    })
+}
 
-    // No `await` below this line, so that a cancelled launch can't leak a process.
-    let cgroups = context.limits.cgroups.as_ref();
-    let cgroup = cgroups
-        .map(|cgroups| cgroups.create(worker, limits))
-        .transpose()?;
-    let log = redirect_output(&mut command, &folders.logs, worker)?;
+/// Returns a socket whose other end is the worker's standard input.
+fn connect(command: &mut Command, sandbox: Option<&SandboxProcess>) -> io::Result<UnixStream> {
+    if let Some(sandbox) = sandbox {
+        return sandbox.worker_socket();
+    }
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    command.stdin(OwnedFd::from(theirs));
+    ours.set_nonblocking(true)?;
+    UnixStream::from_std(ours)
+}
+
+fn spawn(
+    context: &WorkerContext,
+    prepared: Prepared,
+    resources: Resources,
+    cgroup: Option<WorkerCgroup>,
+    log: LogFile,
+) -> Result<RunningWorker, LaunchError> {
+    let mut command = prepared.command;
+    let writer = || log.writer().map_err(log_error(&resources.job.folders.logs));
+    command.stdout(writer()?).stderr(writer()?);
     let (sender, exited) = oneshot::channel();
     let child = context.spawner.spawn_with_input(command, move |_| {
-        // `run_worker` keeps the receiver until it gets this message.
+        // The receiver is gone only if a standby has been dismissed.
         let _ = sender.send(());
     })?;
-    join_cgroup(&child, cgroup.as_ref(), worker);
+    join_cgroup(&child, cgroup.as_ref());
     Ok(RunningWorker {
         child,
         log,
         exited,
         gpu: resources.gpu,
-        sandbox,
+        sandbox: prepared.sandbox,
         cgroup,
-        disks,
-        supervised,
-        _inputs: resources.staged,
-        _python: resources.python,
+        disks: DiskMonitor::default(),
+        supervised: prepared.supervised,
+        socket: prepared.socket,
+        job: resources.job,
         _admission: resources.admission,
     })
 }
@@ -200,33 +214,33 @@ pub(super) async fn launch(
 /// but not those of the job's other workers. NCCL tries such access only within a host, so each of
 /// these sandboxes gets a host name of its own.
 fn separate_nccl_host(worker: &WorkerRef, resources: &Resources) -> Option<String> {
-    let spec = &resources.folders.spec;
+    let spec = &resources.job.folders.spec;
     let is_group = spec.command.is_some() && spec.slots_per_worker() > 1;
-    let has_only_own_gpus = resources.gpu.is_some() && !resources.admission.has_all_gpus;
+    let has_only_own_gpus = resources.gpu.is_some() && !resources.has_all_gpus();
     (is_group && has_only_own_gpus).then(|| format!("{}-{}", worker.job, worker.worker))
 }
 
-fn join_cgroup(child: &Child, cgroup: Option<&WorkerCgroup>, worker: &WorkerRef) {
+fn join_cgroup(child: &Child, cgroup: Option<&WorkerCgroup>) {
     if let Some(Err(error)) = cgroup.map(|cgroup| cgroup.add(child.pid())) {
-        tracing::warn!(%worker, %error, "stopping a worker because it cannot be added to its cgroup");
+        tracing::warn!(pid = child.pid(), %error, "stopping a worker because it cannot be added to its cgroup");
         child.begin_stop(std::time::Duration::ZERO);
     }
 }
 
 /// The job's files that a sandboxed worker may read.
-fn readable_inputs(assignment: &Assignment, resources: &Resources) -> Vec<PathBuf> {
-    let mut paths = Vec::from_iter(resources.staged.paths());
-    paths.push(resources.folders.spec_file());
+fn readable_inputs(assignment: &Assignment, job: &JobResources) -> Vec<PathBuf> {
+    let mut paths = Vec::from_iter(job.staged.paths());
+    paths.push(job.folders.spec_file());
     // An admin's script runs in its original folder, so that folder must be readable too.
     if !assignment.is_confined {
-        paths.extend(resources.staged.working_dir.clone());
+        paths.extend(job.staged.working_dir.clone());
     }
     paths
 }
 
 fn device_files(context: &WorkerContext, resources: &Resources) -> Vec<PathBuf> {
     match &resources.gpu {
-        Some(_) if resources.admission.has_all_gpus => context.gpus.device_files(),
+        Some(_) if resources.has_all_gpus() => context.gpus.device_files(),
         Some(lease) => lease.device_files.clone(),
         None => Vec::new(),
     }
@@ -237,14 +251,22 @@ fn device_files(context: &WorkerContext, resources: &Resources) -> Vec<PathBuf> 
 async fn monitor_disks(
     context: &WorkerContext,
     assignment: &Assignment,
-    limits: WorkerLimits,
-    folders: Vec<PathBuf>,
+    folders: &JobFolders,
+    sandbox: Option<&SandboxProcess>,
 ) -> DiskMonitor {
-    let is_alone = context.folders.is_under_convoy_run || limits.slots >= context.limits.slots;
+    let has_all_slots = folders.spec.slots_per_worker() >= context.limits.slots;
+    let is_alone = context.folders.is_under_convoy_run || has_all_slots;
     if is_alone && !assignment.is_confined {
         return DiskMonitor::default();
     }
-    let mut monitor = run_on_thread(move || DiskMonitor::new(&folders)).await;
+    let mut written = folders.outputs(&assignment.worker.job);
+    written.extend(
+        sandbox
+            .into_iter()
+            .flat_map(SandboxProcess::temporary_folders),
+    );
+    written.push(folders.logs.clone());
+    let mut monitor = run_on_thread(move || DiskMonitor::new(&written)).await;
     let (job, token) = (&assignment.worker.job, assignment.owner.token);
     context.disk_histories.attach(&mut monitor, job, token);
     monitor
@@ -286,27 +308,14 @@ async fn acquire(
         // The flag says whether the worker lacks access to the GPUs of its peers.
         lease.set_holder(worker, is_sandboxed && !admission.has_all_gpus);
     }
-    Ok(Resources {
+    let job = JobResources {
         staged,
         folders,
         python,
-        gpu,
-        admission,
-    })
-}
-
-fn redirect_output(
-    command: &mut Command,
-    logs: &Path,
-    worker: &WorkerRef,
-) -> Result<LogFile, LaunchError> {
-    let mut open = || {
-        let log = LogFile::open(logs, worker)?;
-        command.stdout(log.writer()?).stderr(log.writer()?);
-        Ok(log)
     };
-    open().map_err(|source| LaunchError::Log {
-        folder: logs.to_owned(),
-        source,
+    Ok(Resources {
+        job: Arc::new(job),
+        gpu,
+        admission: Some(admission),
     })
 }

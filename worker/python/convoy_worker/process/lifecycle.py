@@ -13,6 +13,7 @@ import signal
 import socket
 import stat
 import sys
+import tempfile
 from collections.abc import Iterator
 from typing import NoReturn
 
@@ -111,3 +112,22 @@ def require_torch(on_gpu: bool) -> None:
             hint=or_other_python("install a build for this node's CUDA driver"),
             code=Code.NO_GPU,
         )
+
+
+def import_torch(is_bitwise: bool) -> None:
+    """For a standby without a GPU: imports what a worker imports before it initialises CUDA."""
+    with importing_torch():
+        import torch
+
+        if is_bitwise:
+            # Any call of this imports torch's compiler.
+            torch.use_deterministic_algorithms(False)
+
+
+def update_environment(variables: dict[str, str]) -> None:
+    os.environ.update(variables)
+
+
+def find_temporary_folder() -> None:
+    """The first search writes a file, at which a standby would wait."""
+    tempfile.gettempdir()

@@ -62,6 +62,9 @@ functions! {
     }
     mod "process.lifecycle" {
         fn require_torch(on_gpu: bool);
+        fn import_torch(is_bitwise: bool);
+        fn update_environment(variables: BTreeMap<String, String>);
+        fn find_temporary_folder();
     }
     mod "process.needed_keys" {
         fn needed_keys() -> BTreeMap<String, String>;

@@ -1,14 +1,46 @@
-//! Opens a job's files and monitors reading them. It detects whether loading is making progress,
-//! since the coordinator's load timeout counts only time without progress. It also reports waits
-//! for the remote store of streamed data.
+//! Starts loading a job, and monitors the reading of its files. It detects whether loading is
+//! making progress, since the coordinator's load timeout counts only time without progress. It also
+//! reports waits for the remote store of streamed data.
 
 use std::sync::Arc;
 
 use anyhow::Context;
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::spec::JobSpec;
 use convoy_data::Files;
 use convoy_data::stream::SOCKET_VARIABLE;
+use convoy_engine::EngineLoader;
 use convoy_inputs::{PinnedFiles, Progress};
+
+use crate::training_thread::{Event, LoadingThread, TrainingOutputs};
+
+/// A job that the training thread is loading, or has loaded.
+pub(crate) struct Loading {
+    pub(super) thread: LoadingThread,
+    pub(super) outputs: TrainingOutputs,
+    pub(super) monitor: LoadingMonitor,
+}
+
+impl Loading {
+    pub(crate) fn start(spec: JobSpec, loader: Arc<dyn EngineLoader>) -> anyhow::Result<Self> {
+        let (files, monitor) = LoadingMonitor::start(&spec)?;
+        let (thread, outputs) = LoadingThread::start(spec, files, loader)
+            .context("cannot start the training thread")?;
+        Ok(Self {
+            thread,
+            outputs,
+            monitor,
+        })
+    }
+
+    /// Completes only if loading fails, since a thread without a worker sends no other event.
+    pub(crate) async fn failure(&mut self) -> Diagnostic {
+        match self.outputs.events.recv().await {
+            Some(Event::Failed(failure) | Event::ScriptFailed(failure)) => failure,
+            _ => Diagnostic::bug("the training thread exited unexpectedly"),
+        }
+    }
+}
 
 /// The job's files: those staged by the agent, or else those on disk.
 pub(crate) fn open_files(spec: &JobSpec, progress: Arc<Progress>) -> anyhow::Result<Files> {
@@ -32,7 +64,7 @@ pub(super) struct LoadingMonitor {
 
 impl LoadingMonitor {
     /// Returns the job's files and a monitor of the work done on them.
-    pub(super) fn start(spec: &JobSpec) -> anyhow::Result<(Files, Self)> {
+    fn start(spec: &JobSpec) -> anyhow::Result<(Files, Self)> {
         let progress = Arc::<Progress>::default();
         let files = open_files(spec, Arc::clone(&progress))?;
         let monitor = Self {

@@ -98,7 +98,7 @@ impl Training {
         // Another member may still be writing its slice, or diagnosing the step.
         let barrier = self.with_group(group, |_, group| (group.sum)(vec![0]));
         barrier.map_err(EngineError::from)?;
-        let error = self.skipped_stretch.failure(&self.loaded.me.job, step);
+        let error = self.skipped_stretch.failure(&self.me.job, step);
         Err(EngineError::Script(error).into())
     }
 

@@ -109,7 +109,7 @@ struct SliceTask {
 }
 
 impl CheckpointWriter {
-    pub(super) fn new(loaded: &LoadedJob) -> Self {
+    pub(super) fn new(loaded: &LoadedJob, job: JobId) -> Self {
         let root = loaded.spec.checkpoints.folder.clone();
         let mut metadata = loaded.job.model_metadata.clone();
         if let Some(order) = loaded.job.plan.sample_order {
@@ -120,7 +120,7 @@ impl CheckpointWriter {
         }
         Self {
             metadata,
-            ..Self::with_root(root, loaded.me.job.clone())
+            ..Self::with_root(root, job)
         }
     }
 

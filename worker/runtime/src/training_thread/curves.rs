@@ -54,8 +54,8 @@ pub(super) struct CurveWriter {
 }
 
 impl CurveWriter {
-    pub(super) fn new(loaded: &LoadedJob) -> Self {
-        let LoadedJob { spec, me, job, .. } = loaded;
+    pub(super) fn new(loaded: &LoadedJob, me: &WorkerRef) -> Self {
+        let LoadedJob { spec, job, .. } = loaded;
         let folder = spec.logging.tensorboard.as_ref();
         Self {
             folder: folder.map(|folder| folder.join(me.job.as_str())),

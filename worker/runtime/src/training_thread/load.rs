@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use convoy_common::best::RankingMetric;
 use convoy_common::diagnostic::{Code, Diagnostic};
-use convoy_common::ids::{EpochIndex, Generation, StepIndex, WorkerRef};
+use convoy_common::ids::{EpochIndex, Generation, StepIndex};
 use convoy_common::metrics::{LOSS, Metric};
 use convoy_common::spec::{JobSpec, Reproducibility};
 use convoy_common::timeline::JobTimeline;
@@ -17,10 +17,9 @@ use convoy_step::state::Accounting;
 
 use super::epoch_end::EpochEnd;
 
-/// Everything a job needs that does not depend on the group.
+/// Everything a job needs that depends neither on the group nor on which worker this is.
 pub(crate) struct LoadedJob {
     pub(crate) spec: Arc<JobSpec>,
-    pub(crate) me: WorkerRef,
     pub(crate) files: Files,
     pub(crate) job: JobDescription,
     /// The metric that selects the best epoch.
@@ -37,7 +36,6 @@ impl LoadedJob {
     pub(super) fn load(
         spec: JobSpec,
         files: &Files,
-        me: WorkerRef,
         loader: &dyn EngineLoader,
     ) -> Result<Self, EngineError> {
         if loader.is_on_gpu() && spec.training.reproducibility == Reproducibility::Bitwise {
@@ -70,7 +68,6 @@ impl LoadedJob {
             numerics: engine.numerics_class()?,
             files: files.clone(),
             spec,
-            me,
             job,
             engine,
         })

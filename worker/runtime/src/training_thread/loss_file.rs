@@ -45,7 +45,7 @@ pub(super) struct LossFile {
 }
 
 impl LossFile {
-    pub(super) fn new(loaded: &LoadedJob) -> Self {
+    pub(super) fn new(loaded: &LoadedJob, me: &WorkerRef) -> Self {
         let (classes, batch) = (
             loaded.job.class_names.len() as u64,
             loaded.spec.training.global_batch,
@@ -57,8 +57,8 @@ impl LossFile {
         let (records, queue) = mpsc::sync_channel(steps.clamp(4, MAX_QUEUED_STEPS));
         let (is_running, running) = mpsc::channel();
         let mut writer = Writer {
-            folder: loaded.spec.checkpoints.folder.join(loaded.me.job.as_str()),
-            me: loaded.me.clone(),
+            folder: loaded.spec.checkpoints.folder.join(me.job.as_str()),
+            me: me.clone(),
             file: None,
             failed_in: None,
         };

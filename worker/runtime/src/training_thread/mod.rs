@@ -43,6 +43,7 @@ mod restore;
 mod ring;
 mod roles;
 mod skipped_steps;
+mod start;
 mod step_waits;
 mod stopwatch;
 #[cfg(test)]
@@ -51,41 +52,31 @@ mod throughput;
 mod training;
 mod work;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use convoy_collective::{AbortHandle, GpuTimeouts, RingListener, WorkerGpus};
-use convoy_common::ids::{Attempt, Generation, WorkerRef};
-use convoy_common::spec::JobSpec;
-use convoy_engine::EngineLoader;
+use convoy_collective::{AbortHandle, GpuTimeouts};
+use convoy_common::ids::{Attempt, Generation};
 use convoy_proto::v1;
 use tokio::sync::{mpsc, watch};
 
 use background::Background;
 pub(crate) use checkpoint_writer::Writers;
 pub(crate) use consistency::{ShardDigestReport, StateDigestReport};
-use events::{EventQueue, EventSender, WeakEventQueue};
+use events::{EventSender, WeakEventQueue};
 pub(crate) use extremes::Extremes;
-use folders::FolderDetector;
 pub(crate) use group::GroupSpec;
 pub(crate) use liveness::{Liveness, LivenessSample};
-use load::LoadedJob;
 pub(crate) use messages::{Command, EvaluationReport, Event, WrittenSlice};
 use next_group::GroupBuilder;
 pub(crate) use next_group::SwitchPlan;
-use profiling::{ProfileRequests, Profiler};
+use profiling::ProfileRequests;
 pub(crate) use progress::Progress;
 pub(crate) use restore::Checkpoint;
+pub(crate) use start::LoadingThread;
 
-use crate::failure::diagnose_panic;
 use crate::write_retry::WriteErrors;
-
-/// There is one command per membership change, so a longer backlog indicates a bug.
-const MAX_COMMANDS: usize = 64;
-/// There are only a few events per epoch.
-const MAX_EVENTS: usize = 64;
 
 /// An NCCL abort takes under a second, if it completes at all.
 const GPU_ABORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -111,84 +102,6 @@ pub(crate) struct TrainingOutputs {
 }
 
 impl TrainingThread {
-    /// Starts the thread, which loads the data and builds the model before it takes its first
-    /// command.
-    ///
-    /// # Errors
-    /// If the thread can't be started.
-    pub(crate) fn start(
-        spec: JobSpec,
-        files: convoy_data::Files,
-        me: WorkerRef,
-        listener: RingListener,
-        loader: Arc<dyn EngineLoader>,
-    ) -> std::io::Result<(Self, TrainingOutputs)> {
-        let (commands, command_receiver) = mpsc::channel(MAX_COMMANDS);
-        let (event_sender, events) = mpsc::channel(MAX_EVENTS);
-        let (progress_sender, progress) = watch::channel(Progress::default());
-        let folder_detector = FolderDetector::new(spec.checkpoints.folder.clone(), me.job.clone());
-        let gpus = loader.is_on_gpu().then(|| {
-            WorkerGpus::new(
-                spec.training.gpus_per_worker() as usize,
-                GpuTimeouts {
-                    // With streamed data a rank may lag for any time. The coordinator, and not a
-                    // timeout here, then tells a wait for the store from a deadlock.
-                    allows_lag: files.is_streamed(),
-                    ..gpu_timeouts(spec.elastic.step_timeout_s)
-                },
-            )
-        });
-        let liveness = Arc::new(Liveness::new(files.is_streamed()));
-        let sender = EventSender::new(EventQueue::new(event_sender), progress_sender);
-        let write_errors = sender.events().write_errors;
-        let training_thread = Self {
-            commands,
-            thread: None,
-            builder: Arc::new(GroupBuilder::new(listener, folder_detector, gpus)),
-            events: sender.events().downgrade(),
-            profile_requests: ProfileRequests::default(),
-        };
-        if loader.is_on_gpu() {
-            assertions::watch(training_thread.events.clone());
-        }
-        let (builder, thread_liveness) =
-            (Arc::clone(&training_thread.builder), Arc::clone(&liveness));
-        let requests = training_thread.profile_requests.clone();
-        let profiler = Profiler::new(requests, Arc::clone(&loader), Arc::clone(&liveness));
-        let runner = Arc::clone(&loader);
-        let body = move || {
-            report_panic(&sender, || {
-                match LoadedJob::load(spec, &files, me, &*loader) {
-                    Ok(loaded) => {
-                        let training =
-                            training::Training::new(loaded, builder, thread_liveness, profiler);
-                        run(training, command_receiver, &sender);
-                    }
-                    Err(error) => sender.send(assertions::review(error.into())),
-                }
-            });
-        };
-        let thread = std::thread::Builder::new()
-            .name("training".to_owned())
-            // The loader chooses where `body` runs: a script's loader moves it to Python's main
-            // thread.
-            .spawn(move || runner.run(Box::new(body)))?;
-        let thread = Some(thread);
-        let outputs = TrainingOutputs {
-            events,
-            progress,
-            liveness,
-            write_errors,
-        };
-        Ok((
-            Self {
-                thread,
-                ..training_thread
-            },
-            outputs,
-        ))
-    }
-
     /// Queues a command. If the thread has exited, it has already reported why in an event.
     pub(crate) fn send(&self, command: Command) {
         if let Err(error) = self.commands.try_send(command) {
@@ -248,46 +161,4 @@ pub fn gpu_timeouts(step_timeout_s: u32) -> GpuTimeouts {
             }
         }),
     }
-}
-
-/// Reports a panic of `body` as a failure, since most tch calls turn a GPU error into a panic.
-fn report_panic(sender: &EventSender, body: impl FnOnce()) {
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
-        sender.send(assertions::review(Event::Failed(diagnose_panic(&*panic))));
-    }
-}
-
-/// Executes commands until their channel closes.
-fn run(
-    mut training: training::Training,
-    mut command_receiver: mpsc::Receiver<Command>,
-    sender: &EventSender,
-) {
-    sender.send(Event::Loaded {
-        dataset: training.loaded.job.dataset.clone(),
-        numerics: training.loaded.numerics.clone(),
-    });
-    while let Some(command) = command_receiver.blocking_recv() {
-        let event = match command {
-            Command::Stop { attempt } => training.stop(attempt),
-            Command::Join { group, abort } => training.join(*group, &abort),
-            Command::Train {
-                attempt,
-                generation,
-            } => training.train(attempt, generation, sender),
-            Command::Follow {
-                attempt,
-                generation,
-            } => training.follow(attempt, generation, sender),
-            Command::SaveState { checkpoint, abort } => {
-                training.save_last_step(checkpoint, &abort, sender)
-            }
-        };
-        sender.send(assertions::review(event));
-        training
-            .profiler
-            .interrupt(&mut *training.loaded.engine, sender);
-    }
-    training.curves.finish();
-    training.loss_file.finish();
 }

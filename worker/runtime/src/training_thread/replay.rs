@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::ensure;
 use convoy_checkpoint::{Dtype, MODEL_PREFIX, TensorView, WeightsFile};
-use convoy_common::ids::{EpochIndex, Generation, Phase, Rank, ShardIndex, StepIndex, WorkerRef};
+use convoy_common::ids::{EpochIndex, Generation, Phase, Rank, ShardIndex, StepIndex};
 use convoy_common::ledger::EpochSums;
 use convoy_common::metrics::Metric;
 use convoy_common::order::mix;
@@ -64,11 +64,10 @@ impl Replay {
     pub(crate) fn load(
         spec: JobSpec,
         files: &Files,
-        me: WorkerRef,
         loader: &dyn EngineLoader,
         progress: Arc<Progress>,
     ) -> Result<Self, EngineError> {
-        let mut loaded = LoadedJob::load(spec, files, me, loader)?;
+        let mut loaded = LoadedJob::load(spec, files, loader)?;
         // `false`: there are no spares. With one member, the reductions have nothing to add up.
         loaded.engine.prepare_reductions(false)?;
         let reducer = Arc::new(TickingReducer(Arc::clone(&progress)));

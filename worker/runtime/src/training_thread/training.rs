@@ -12,7 +12,7 @@ use std::time::Instant;
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::Activity;
 use convoy_common::hangs::Work;
-use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, ShardIndex};
+use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, ShardIndex, WorkerRef};
 use convoy_engine::{Comparison, EngineError, StepRequest};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_step::activity;
@@ -46,6 +46,7 @@ use super::{Event, EventSender};
 /// The training thread's state: the loaded job and its current group.
 pub(super) struct Training {
     pub(super) loaded: LoadedJob,
+    pub(super) me: WorkerRef,
     /// Builds groups, and holds the next one until the switch.
     pub(super) builder: Arc<GroupBuilder>,
     /// The current position, which determines the next task.
@@ -81,19 +82,21 @@ pub(super) struct Training {
 impl Training {
     pub(super) fn new(
         loaded: LoadedJob,
+        me: WorkerRef,
         builder: Arc<GroupBuilder>,
         liveness: Arc<Liveness>,
         profiler: Profiler,
     ) -> Self {
-        let checkpoints = CheckpointWriter::new(&loaded);
+        let checkpoints = CheckpointWriter::new(&loaded, me.job.clone());
         let checkpoint_timer = CheckpointTimer::for_this_launch(&loaded.spec.checkpoints);
         let checks = ConsistencyChecks::new(&loaded.spec);
-        let curves = CurveWriter::new(&loaded);
-        let loss_file = LossFile::new(&loaded);
+        let curves = CurveWriter::new(&loaded, &me);
+        let loss_file = LossFile::new(&loaded, &me);
         let agenda = loaded.agenda();
         let progress = Progress::from_timeline(loaded.job.plan.timeline);
         Self {
             loaded,
+            me,
             builder,
             agenda,
             digest: None,

@@ -27,6 +27,7 @@ impl LaunchError {
             | Self::Spawn(_)
             | Self::NoGpu(_)
             | Self::NoEnvironment(_)
+            | Self::Socket(_)
             | Self::Stopped => false,
         }
     }

@@ -17,7 +17,7 @@ use convoy_process::{Environment, SLOT_CPUS_VARIABLE, job_environment};
 use convoy_session::OUTPUT_VARIABLE;
 use convoy_session::agent::Assignment;
 
-use super::{LaunchError, Resources};
+use super::{JobResources, LaunchError, Resources};
 use crate::commands::SupervisedCommand;
 use crate::environment::network_environment;
 use crate::gpus::GpuLease;
@@ -47,7 +47,7 @@ impl Program {
         assignment: &Assignment,
         resources: &Resources,
     ) -> Result<Self, LaunchError> {
-        match resources.folders.spec.kind() {
+        match resources.job.folders.spec.kind() {
             JobKind::Training => Ok(Self {
                 command: worker_command(context, assignment, resources).await?,
                 supervised: None,
@@ -65,14 +65,13 @@ impl Program {
         context: &WorkerContext,
         inputs: &Inputs,
         assignment: &Assignment,
-        Resources {
+        Resources { job, gpu, .. }: &Resources,
+    ) -> anyhow::Result<Self> {
+        let JobResources {
             staged,
             folders,
             python,
-            gpu,
-            ..
-        }: &Resources,
-    ) -> anyhow::Result<Self> {
+        } = &**job;
         let mut spec = folders.spec.clone();
         spec.env.extend(python.variables(&folders.spec));
         crate::spec_file::write(&folders.spec_file(), &spec.to_json()?)?;
@@ -95,30 +94,19 @@ impl Program {
 async fn worker_command(
     context: &WorkerContext,
     assignment: &Assignment,
-    Resources {
-        staged,
-        folders,
-        python,
-        gpu,
-        ..
-    }: &Resources,
+    Resources { job, gpu, .. }: &Resources,
 ) -> Result<Command, LaunchError> {
-    let (spec, on_gpu) = (&folders.spec, gpu.is_some());
-    let environment = environment(spec, gpu.as_ref(), &context.data_plane);
-    // Commands don't get here, so a working folder means that the job runs a script.
-    let mut command = if let Some(folder) = &staged.working_dir
-        && let Some(executable) = &python.executable
-    {
-        // Scripts skip the preflight check, because importing torch takes seconds.
-        let mut command = python_worker_command(executable)?;
-        let output = spec.checkpoints.folder.join(assignment.worker.job.as_str());
-        command.current_dir(folder).env(OUTPUT_VARIABLE, output);
+    let (folders, on_gpu) = (&job.folders, gpu.is_some());
+    let mut environment = environment(&folders.spec, on_gpu, &context.data_plane);
+    environment.extend(gpu.iter().flat_map(GpuLease::environment));
+    // Scripts skip the preflight check, because importing torch takes seconds.
+    let mut command = if let Some(command) = script_command(assignment, job)? {
         command
     } else {
         let program = context.worker_program()?;
         let check = Check {
             program: &program,
-            job_env: &spec.env,
+            job_env: &folders.spec.env,
             environment: &environment,
             on_gpu,
             folder: &folders.logs,
@@ -126,22 +114,72 @@ async fn worker_command(
         context.preflight.ensure(&context.spawner, check).await?;
         crate::preflight::worker_command(&program)?
     };
-    crate::spec_file::write(&folders.spec_file(), &spec.to_json()?)?;
+    crate::spec_file::write(&folders.spec_file(), &folders.spec.to_json()?)?;
     command
         .stdin(Stdio::null())
         .args(arguments(context, assignment, &folders.spec_file()))
         .args(on_gpu.then_some(GPU_FLAG))
         .envs(environment)
-        .envs(python.variables(spec))
-        .envs(staged.environment.iter().cloned())
-        .envs(on_gpu.then_some(NCCL_BLOCKING_AS_REQUESTED))
-        .env(TOKEN_VARIABLE, &assignment.token)
-        .env(MEMORY_VARIABLE, context.memory_share_bytes.to_string())
-        .env(SLOT_CPUS_VARIABLE, context.cpus_per_slot.to_string());
+        .env(TOKEN_VARIABLE, &assignment.token);
+    add_job_variables(&mut command, context, job, on_gpu);
     Ok(command)
 }
 
-fn arguments(context: &WorkerContext, assignment: &Assignment, spec_file: &Path) -> Vec<OsString> {
+/// Like a script's [`worker_command`], without all that belongs to one worker. It sees no GPU.
+pub(super) fn standby_command(
+    context: &WorkerContext,
+    assignment: &Assignment,
+    job: &JobResources,
+    on_gpu: bool,
+) -> Result<Option<Command>, LaunchError> {
+    let Some(mut command) = script_command(assignment, job)? else {
+        return Ok(None);
+    };
+    command
+        .args(["stand-by", "--spec-file"])
+        .arg(job.folders.spec_file())
+        .args(on_gpu.then_some(GPU_FLAG))
+        .envs(environment(&job.folders.spec, on_gpu, &context.data_plane))
+        .env("CUDA_VISIBLE_DEVICES", "");
+    add_job_variables(&mut command, context, job, on_gpu);
+    Ok(Some(command))
+}
+
+/// `None` unless the job runs a script.
+fn script_command(
+    assignment: &Assignment,
+    job: &JobResources,
+) -> Result<Option<Command>, LaunchError> {
+    // Commands don't get here, so a working folder means that the job runs a script.
+    let (Some(folder), Some(executable)) = (&job.staged.working_dir, &job.python.executable) else {
+        return Ok(None);
+    };
+    let mut command = python_worker_command(executable)?;
+    let checkpoints = &job.folders.spec.checkpoints.folder;
+    let output = checkpoints.join(assignment.worker.job.as_str());
+    command.current_dir(folder).env(OUTPUT_VARIABLE, output);
+    Ok(Some(command))
+}
+
+fn add_job_variables(
+    command: &mut Command,
+    context: &WorkerContext,
+    job: &JobResources,
+    on_gpu: bool,
+) {
+    command
+        .envs(job.python.variables(&job.folders.spec))
+        .envs(job.staged.environment.iter().cloned())
+        .envs(on_gpu.then_some(NCCL_BLOCKING_AS_REQUESTED))
+        .env(MEMORY_VARIABLE, context.memory_share_bytes.to_string())
+        .env(SLOT_CPUS_VARIABLE, context.cpus_per_slot.to_string());
+}
+
+pub(super) fn arguments(
+    context: &WorkerContext,
+    assignment: &Assignment,
+    spec_file: &Path,
+) -> Vec<OsString> {
     let worker = &assignment.worker;
     let mut arguments: Vec<OsString> = vec![
         "--coordinator".into(),
@@ -194,15 +232,13 @@ impl DataPlane {
     }
 }
 
-/// The variables that the worker gets in addition to the agent's environment.
-fn environment(spec: &JobSpec, gpu: Option<&GpuLease>, plane: &DataPlane) -> Environment {
-    let on_gpu = gpu.is_some();
+/// The variables that the worker gets in addition to the agent's and those of its GPUs.
+fn environment(spec: &JobSpec, on_gpu: bool, plane: &DataPlane) -> Environment {
     let threads = spec.training.threads_per_worker;
     let mut environment = network_environment(plane, on_gpu);
     if on_gpu && spec.python.is_none() {
         environment.insert(TEARDOWN_CUPTI.to_owned(), "1".to_owned());
     }
     environment.extend(job_environment(&spec.env, threads, on_gpu));
-    environment.extend(gpu.into_iter().flat_map(GpuLease::environment));
     environment
 }

@@ -29,8 +29,8 @@ use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 
 use crate::training_thread::{
-    Checkpoint, Command, Event, GroupSpec, Liveness, LivenessSample, Progress, ShardDigestReport,
-    StateDigestReport, TrainingOutputs, TrainingThread, WrittenSlice,
+    Checkpoint, Command, Event, GroupSpec, Liveness, LivenessSample, LoadingThread, Progress,
+    ShardDigestReport, StateDigestReport, TrainingOutputs, TrainingThread, WrittenSlice,
 };
 
 pub(super) const EPOCHS: u32 = 12;
@@ -162,14 +162,13 @@ impl Job {
         };
         let listener = RingListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).unwrap();
         let address = listener.local_addr();
-        let (training_thread, outputs) = TrainingThread::start(
+        let (loading, outputs) = LoadingThread::start(
             self.spec.clone(),
             Default::default(),
-            me.clone(),
-            listener,
             Arc::new(convoy_graph::GraphLoader(self.device_type)),
         )
         .unwrap();
+        let training_thread = loading.assign(me.clone(), listener);
         let TrainingOutputs {
             events,
             progress,
