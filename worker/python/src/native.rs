@@ -4,12 +4,12 @@
 use convoy_common::diagnostic::Code;
 use convoy_common::hangs::Work;
 use convoy_kernels::cpu::{self, Rounding};
+use convoy_kernels::hash::Hasher;
 use convoy_process::Signal;
 use convoy_step::buckets::{BucketLayout, GPU_BUCKET_ELEMENTS, RING_BUCKET_ELEMENTS};
 use convoy_step::{activity, pauses};
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
-use twox_hash::XxHash3_128;
 
 use crate::exchange::Exchange;
 use crate::gpu_kernels;
@@ -89,11 +89,11 @@ fn diagnostic_codes() -> Vec<&'static str> {
 /// Hashes the bytes of the tensors that an iterator yields, one at a time.
 #[pyfunction]
 fn digest(tensors: &Bound<'_, PyAny>) -> PyResult<String> {
-    let mut hasher = XxHash3_128::new();
+    let mut hasher = Hasher::default();
     for tensor in tensors.try_iter()? {
         hasher.write(tensor?.extract::<TensorMemory>()?.values());
     }
-    Ok(format!("{:032x}", hasher.finish_128()))
+    Ok(format!("{:032x}", hasher.finish()))
 }
 
 /// `pixels` has the red, green and blue bytes of each pixel, row by row.

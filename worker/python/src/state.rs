@@ -12,6 +12,7 @@ use convoy_common::digest::StateDigest;
 use convoy_common::ids::{Rank, StepIndex};
 use convoy_common::timeline::BestEvaluation;
 use convoy_engine::{CopyBuffers, Engine, EngineError};
+use convoy_kernels::hash::Hasher;
 use convoy_step::element_order::ElementOrder;
 use convoy_step::loss_scale::LossScale;
 use convoy_step::slice_copy::{SliceCopy, select};
@@ -19,7 +20,6 @@ use convoy_step::state::{Accounting, StateCounts};
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyIterator};
 use serde::{Deserialize, Serialize};
-use twox_hash::XxHash3_128;
 
 use crate::engine::ScriptEngine;
 use crate::interface::calls::{self, Tensors};
@@ -269,5 +269,7 @@ fn copy_each(buffers: &Py<PyIterator>, copy: &mut CopyBuffers<'_>) -> Result<(),
 }
 
 pub(crate) fn digest_of_text(text: &str) -> StateDigest {
-    StateDigest(XxHash3_128::oneshot(text.as_bytes()).to_be_bytes())
+    let mut hasher = Hasher::default();
+    hasher.write(text.as_bytes());
+    StateDigest(hasher.finish().to_be_bytes())
 }
