@@ -1,23 +1,18 @@
 """Provides the buffers for a *handover*, in which one worker sends its training state to another.
 
-The buffers hold the state as int64 *words*, in the format of `packing.pack`. CPUs send it in one
-piece, and GPUs send it in chunks through NCCL.
+The buffers hold the state as int64 *words*, in the format of `packing.pack`. It leaves in chunks,
+so the sender never has a second copy of it.
 """
 
+import contextlib
+import mmap
 from collections.abc import Iterator
 
 import torch
 from torch import Tensor
 
 from convoy_worker.tensors.gpu import CHUNK_BYTES, word_chunks
-from convoy_worker.tensors.packing import (
-    WORD_BYTES,
-    Tensors,
-    pack,
-    with_header,
-    words_for,
-    zero_words,
-)
+from convoy_worker.tensors.packing import WORD_BYTES, Tensors, with_header, words_for
 
 
 class Handover:
@@ -29,21 +24,19 @@ class Handover:
 
     def outgoing(self, tensors: Tensors) -> Iterator[Tensor]:
         """The buffers to send, in order. They match those of the receiver's `incoming`."""
-        if self.device.type == "cpu":
-            return iter([pack(tensors)])
         return word_chunks(with_header(tensors), self.device)
 
     def allocate(self, words: int) -> Tensor:
         """Allocates the buffer for a received state, in host memory if the GPU has too little."""
         if self.device.type == "cpu":
-            return zero_words(words)
+            return host_words(words)
         try:
             # Test for twice the size, because loading the state makes another copy of it.
             torch.empty(2 * words, dtype=torch.int64, device=self.device)
         except torch.OutOfMemoryError:
             # This failure changes no result, so hide it from `KernelSettings.check_allocations`.
             torch.cuda.reset_accumulated_memory_stats()
-            return zero_words(words)
+            return host_words(words)
         self.release_memory()
         return torch.empty(words, dtype=torch.int64, device=self.device)
 
@@ -56,14 +49,20 @@ class Handover:
 
     def incoming(self, packed: Tensor) -> Iterator[Tensor]:
         """Yields the buffers that fill `packed`. Receive into each before requesting the next."""
-        if self.device.type == "cpu":
-            yield packed
-            return
         for part in packed.split(CHUNK_BYTES // WORD_BYTES):
-            if part.is_cpu:
+            if part.device != self.device:
                 # `allocate` fell back to host memory, but NCCL can only receive on the GPU.
                 buffer = torch.empty_like(part, device=self.device)
                 yield buffer
                 part.copy_(buffer)
             else:
                 yield part
+
+
+def host_words(count: int) -> Tensor:
+    """Uninitialised memory. With small pages, touching it would take longer than the transfer."""
+    memory = mmap.mmap(-1, count * WORD_BYTES, flags=mmap.MAP_PRIVATE)
+    # Not every kernel has huge pages.
+    with contextlib.suppress(OSError):
+        memory.madvise(mmap.MADV_HUGEPAGE)
+    return torch.frombuffer(memory, dtype=torch.int64)
