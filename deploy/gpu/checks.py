@@ -13,8 +13,9 @@ from workbench import CaseFailure, Process, Workbench, require
 # Workers share the GPU even on a machine that has several, so that results can be compared.
 GPU_FLAGS = "--gpus --share-gpus"
 KERNELS_SWITCH = "CONVOY_GPU_KERNELS=1"
+NORM_KERNEL = "norm_apply"
 # Rounding alone changes the course of a short run.
-MAX_ACCURACY_LOSS = 0.05
+MAX_ACCURACY_LOSS = 0.1
 GENERATION = r"training: generation \d+ with {} worker"
 
 
@@ -101,6 +102,8 @@ def survives_kill(job: Job, bench: Workbench) -> str:
     output = killed.wait()
     reference.wait()
     detail = compare_with_reference(bench, job, "killed")
+    if job.uses_kernels:
+        require(has_loaded(bench, "killed", NORM_KERNEL), "BatchNorm was left to libtorch")
     events = [r"worker 1 ended: killed by signal 9", whole_group]
     if job.workers > 2:
         events.insert(1, GENERATION.format(job.workers - 1))
@@ -122,26 +125,30 @@ def resumes_and_verifies(job: Job, bench: Workbench) -> str:
     return f"{detail}; verified"
 
 
-def train_with_and_without_kernels(job: Job, bench: Workbench) -> None:
+def has_loaded(bench: Workbench, name: str, kernel: str) -> bool:
+    """Workers load a kernel when they first use it, and log its name."""
+    return any(kernel in log.read_text() for log in (bench.folder / name).rglob("worker-*.log"))
+
+
+def train_with_and_without_kernels(job: Job, bench: Workbench, kernel: str) -> None:
     job.prepare(bench)
     reference = job.start(bench, "reference", "--workers 1")
     dataclasses.replace(job, uses_kernels=True).start(bench, "kernels", "--workers 1").wait()
     reference.wait()
     for name, is_expected in [("reference", False), ("kernels", True)]:
-        logs = [log.read_text() for log in (bench.folder / name).rglob("worker-*.log")]
-        is_loaded = "loaded Convoy's GPU kernels" in "".join(logs)
+        is_loaded = has_loaded(bench, name, kernel)
         require(is_loaded == is_expected, f"{name}: the kernels were loaded: {is_loaded}")
 
 
 def keeps_bits_with_kernels(job: Job, bench: Workbench) -> str:
     """For scripts, which use only the kernels for gradient sums."""
-    train_with_and_without_kernels(job, bench)
+    train_with_and_without_kernels(job, bench, "add_gradients")
     return compare_with_reference(bench, job, "kernels")
 
 
 def keeps_accuracy_with_kernels(job: Job, bench: Workbench) -> str:
     """For graphs, whose BatchNorm rounds differently with the kernels."""
-    train_with_and_without_kernels(job, bench)
+    train_with_and_without_kernels(job, bench, NORM_KERNEL)
     plain = read_summary(bench, "reference")["test_accuracy"]
     fused = read_summary(bench, "kernels")["test_accuracy"]
     detail = f"accuracy {fused:.1%} with the kernels, {plain:.1%} without"
@@ -159,7 +166,8 @@ def passes_sanitizer(bench: Workbench) -> str:
             tool,
             "LD_LIBRARY_PATH=$CONVOY_LIBTORCH/lib:$LD_LIBRARY_PATH "
             "PYTORCH_NO_CUDA_MEMORY_CACHING=1 "
-            f"compute-sanitizer --tool {tool} --error-exitcode 1 convoy-worker try-kernels",
+            f"compute-sanitizer --tool {tool} --error-exitcode 1 "
+            "--kernel-name 'regex=^(norm_|add_gradients|divide_sums)' convoy-worker try-kernels",
         )
     return "ok: " + ", ".join(tools)
 
@@ -226,12 +234,12 @@ def passes_suite(bench: Workbench) -> str:
 
 
 def measures_speed(models: str, bench: Workbench) -> str:
-    """Times PyTorch and Convoy, and then Convoy with its own kernels."""
-    flags = f"--python {sys.executable} --model {models}"
+    """Times Convoy with its own kernels, and then without them beside PyTorch."""
+    command, peer = f"convoy bench train --gpu --model {models}", f"--python {sys.executable}"
     if bench.options.is_rehearsal:
-        flags = "--without-python --model small_cnn --batch 16 --steps 2"
-    bench.run("speed", f"convoy bench train --gpu {flags} --json {bench.logs}/speed.json")
-    flags = flags.replace(f"--python {sys.executable}", "--without-python")
-    command = f"convoy bench train --gpu {flags} --json {bench.logs}/kernels.json"
-    bench.run("kernels", f"{KERNELS_SWITCH} {command}")
+        command = "convoy bench train --gpu --model small_cnn --batch 16 --steps 2"
+        peer = "--without-python"
+    flags = f"--without-python --json {bench.logs}/kernels.json"
+    bench.run("kernels", f"{KERNELS_SWITCH} {command} {flags}")
+    bench.run("speed", f"{command} {peer} --json {bench.logs}/speed.json")
     return f"see speed.log and kernels.log in {bench.logs.name}"

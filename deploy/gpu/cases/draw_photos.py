@@ -6,7 +6,7 @@ from pathlib import Path
 from pictures import Pictures
 from torchvision.transforms.functional import to_pil_image
 
-for split, samples in (("train", 192), ("val", 12)):
+for split, samples in (("train", 192), ("val", 48)):
     pictures = Pictures(samples, train=split == "train")
     for index in range(samples):
         image, label = pictures[index]

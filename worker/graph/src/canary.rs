@@ -18,8 +18,9 @@ use crate::GraphEngine;
 /// which NCCL does not check, so workers with different versions must never train together.
 const GPU_STEP_VERSION: u8 = 3;
 
-/// The byte offsets in the canary at which the feature cache flag and [`GPU_STEP_VERSION`] are
-/// XORed in. All other properties are XORed in at offset 0.
+/// The byte offsets in the canary at which two flags and [`GPU_STEP_VERSION`] are XORed in. All
+/// other properties are XORed in at offset 0.
+const GPU_NORM_OFFSET: usize = 12;
 const FEATURE_CACHE_OFFSET: usize = 14;
 const GPU_STEP_OFFSET: usize = 15;
 
@@ -49,6 +50,8 @@ pub fn numerics_class_on(
     if gpu.is_some() {
         mix_in(&mut canary, GPU_STEP_OFFSET, [GPU_STEP_VERSION - 1]);
     }
+    let uses_gpu_norm = gpu.is_some() && convoy_torch::uses_gpu_norm();
+    mix_in(&mut canary, GPU_NORM_OFFSET, [u8::from(uses_gpu_norm)]);
     if let DataFiles::Images(_) = engine.readers.data.files {
         // Different image decoding would lead to different weights.
         mix_in(&mut canary, 0, convoy_data::decoding_digest());
@@ -70,7 +73,7 @@ pub fn numerics_class_on(
         training.memory_format,
         training.precision,
     );
-    if gpu.is_some() && convoy_torch::uses_gpu_norm() {
+    if uses_gpu_norm {
         description.push_str(", Convoy's GPU kernels");
     }
     if is_nondeterministic {

@@ -32,7 +32,8 @@ pub(crate) fn install() {
         scratch_length,
         launch,
     };
-    // SAFETY: the functions have the types of `convoy_gpu_norm`.
+    // SAFETY: the functions have the types of `convoy_gpu_norm`. Both callers, `load_cuda` and the
+    // trial, run before any thread computes.
     unsafe { sys::convoy_use_gpu_norm(kernels) };
 }
 

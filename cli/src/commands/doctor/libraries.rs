@@ -105,7 +105,7 @@ pub(super) fn try_own_kernels(report: &DoctorReport) {
         Ok(times) => {
             let ms = |key: &str| times[key].as_f64().unwrap_or_default();
             let message = format!(
-                "Convoy's own kernels are exact, and sum gradients in {:.2} ms instead of {:.2}; \
+                "Convoy's own kernels pass, and sum gradients in {:.2} ms instead of {:.2}; \
                  to use them, set CONVOY_GPU_KERNELS=1",
                 ms("kernels_ms"),
                 ms("plain_ms")

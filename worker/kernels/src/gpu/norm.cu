@@ -120,7 +120,7 @@ struct Share {
     }
   }
 
-  __device__ Floats of(const float* per_channel) const {
+  __device__ Floats own_channels(const float* per_channel) const {
     Floats floats;
     EACH_LANE floats.lanes[lane] = per_channel[vector * LANES + lane];
     return floats;
@@ -188,8 +188,8 @@ struct Affine {
   Floats mean, scale, bias;
 
   __device__ Affine(const Norm& norm, const Share& share)
-      : mean(share.of(norm.mean)), scale(share.of(norm.weight)), bias(share.of(norm.bias)) {
-    const Floats inverse = share.of(norm.inverse_deviation);
+      : mean(share.own_channels(norm.mean)), scale(share.own_channels(norm.weight)), bias(share.own_channels(norm.bias)) {
+    const Floats inverse = share.own_channels(norm.inverse_deviation);
     EACH_LANE scale.lanes[lane] *= inverse.lanes[lane];
   }
 
@@ -352,8 +352,8 @@ extern "C" __global__ void __launch_bounds__(THREADS, 2)
     norm_gradient_apply(const __grid_constant__ Norm norm, Tiling tiling) {
   const Share share(norm, tiling);
   const Affine affine(norm, share);
-  Floats offset = share.of(norm.bias_gradient), slope = share.of(norm.weight_gradient);
-  const Floats inverse = share.of(norm.inverse_deviation);
+  Floats offset = share.own_channels(norm.bias_gradient), slope = share.own_channels(norm.weight_gradient);
+  const Floats inverse = share.own_channels(norm.inverse_deviation);
   const float row_weight = 1.0f / norm.rows;
   EACH_LANE {
     offset.lanes[lane] *= row_weight;

@@ -16,7 +16,7 @@ use super::*;
 use crate::cpu::{self, Rounding};
 
 /// Those that torch 2.11 for CUDA 13 runs on.
-const ARCHITECTURES: [i32; 8] = [75, 80, 86, 89, 90, 100, 103, 120];
+const ARCHITECTURES: [i32; 8] = [75, 80, 86, 90, 89, 100, 103, 120];
 const DTYPES: [Dtype; 4] = [Dtype::F32, Dtype::F16, Dtype::Bf16, Dtype::F64];
 const LENGTHS: [usize; 8] = [0, 1, 33, 4_095, 4_096, 4_097, 8_192, 9_001];
 const LIMIT: f32 = 1_000.0;
@@ -41,12 +41,13 @@ fn find_nvrtc() -> Option<Nvrtc> {
     Some(Nvrtc::beside(Some(&libraries)).unwrap())
 }
 
-/// The architectures take turns with the sources.
+/// The architectures take turns with the sources, so that 75 and 90 get the last.
 fn assert_compiles<const N: usize>(sources: &[Source<N>]) {
     let Some(nvrtc) = find_nvrtc() else {
         return;
     };
-    for (architecture, source) in ARCHITECTURES.into_iter().zip(sources.iter().cycle()) {
+    let turns = sources.iter().rev().cycle();
+    for (architecture, source) in ARCHITECTURES.into_iter().zip(turns) {
         let cubin = nvrtc.compile(source.text, architecture).unwrap();
         assert!(cubin.starts_with(b"\x7fELF"), "sm_{architecture}");
         for name in source.names {

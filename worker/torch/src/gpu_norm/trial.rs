@@ -15,8 +15,14 @@ const MIN_TOLERANCE: f64 = 2e-6;
 const RELU_MARGIN: f64 = 0.05;
 
 const KINDS: [Kind; 3] = [Kind::BFloat16, Kind::Half, Kind::Float];
-/// One vector of channels; idle threads; several stripes; several tiles, the last one short.
-const SHAPES: [[i64; 4]; 4] = [[1, 8, 1, 5], [3, 24, 7, 9], [3, 64, 15, 14], [2, 536, 7, 5]];
+/// One vector of channels; several stripes; several tiles, the last one short.
+const SHAPES: [[i64; 4]; 3] = [[1, 8, 1, 5], [3, 64, 15, 14], [2, 536, 7, 5]];
+/// Its blocks have idle threads.
+const EVALUATED_SHAPE: [i64; 4] = [3, 24, 7, 9];
+/// It has more stripes than a block adds up at once.
+const TALL_SHAPE: [i64; 4] = [1, 8, 270, 270];
+const LARGE_MEANS: [(Kind, f64); 3] =
+    [(Kind::Float, 1e4), (Kind::Half, 1e3), (Kind::BFloat16, 1e2)];
 const EPILOGUES: [Epilogue; 4] = [
     Epilogue::Identity,
     Epilogue::Relu,
@@ -31,18 +37,29 @@ const EPILOGUES: [Epilogue; 4] = [
 pub fn try_gpu_norm() -> Result<(), TrialError> {
     super::install();
     backward_on_this_thread();
-    for kind in KINDS {
-        for (index, shape) in SHAPES.into_iter().enumerate() {
-            for epilogue in EPILOGUES {
-                let case = Case {
-                    is_training: index != 1,
-                    ..Case::new(kind, shape, epilogue)
-                };
-                case.check()?;
+    for epilogue in EPILOGUES {
+        for kind in KINDS {
+            for shape in SHAPES {
+                Case::new(kind, shape, epilogue).check()?;
             }
+            let mut evaluation = Case::new(kind, EVALUATED_SHAPE, epilogue);
+            evaluation.is_training = false;
+            evaluation.check()?;
         }
     }
-    Ok(())
+    for (kind, mean) in LARGE_MEANS {
+        let mut case = Case::new(kind, [4, 16, 28, 28], Epilogue::Identity);
+        case.mean = mean;
+        case.check()?;
+    }
+    for epilogue in [Epilogue::Identity, Epilogue::AddRelu, Epilogue::Silu] {
+        for outlier in [f64::NAN, f64::INFINITY] {
+            let mut case = Case::new(Kind::BFloat16, [2, 16, 3, 3], epilogue);
+            case.outlier = Some(outlier);
+            case.check_finite_values()?;
+        }
+    }
+    Case::new(Kind::BFloat16, TALL_SHAPE, Epilogue::AddRelu).check()
 }
 
 /// The operations that follow BatchNorm.
@@ -67,11 +84,11 @@ pub(super) struct Case {
     kind: Kind,
     shape: [i64; 4],
     epilogue: Epilogue,
-    pub(super) is_training: bool,
+    is_training: bool,
     /// Of the inputs, which lie within 3 of it.
-    pub(super) mean: f64,
+    mean: f64,
     /// Replaces the last input.
-    pub(super) outlier: Option<f64>,
+    outlier: Option<f64>,
 }
 
 /// Each result with its name, as f64 on the CPU.
@@ -107,6 +124,17 @@ impl Case {
                     error,
                     plain_error,
                 });
+            }
+        }
+        Ok(())
+    }
+
+    /// Values that are not finite must spread as they do in f64.
+    fn check_finite_values(&self) -> Result<(), TrialError> {
+        let (own, exact) = (self.run(Path::Kernels)?, self.run(Path::Exact)?);
+        for ((_, actual), (_, expected)) in own.iter().zip(&exact) {
+            if !actual.f_isfinite()?.f_equal(&expected.f_isfinite()?)? {
+                return Err(TrialError::Differs("NaNs in BatchNorm"));
             }
         }
         Ok(())
