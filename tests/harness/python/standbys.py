@@ -20,6 +20,11 @@ def has_standby(phrase):
     return any(phrase in log.read_text() for log in logs)
 
 
+def count_starts():
+    logs = Path(".convoy").rglob("agent.log")
+    return sum(log.read_text().count("started a standby") for log in logs)
+
+
 def on_step(step):
     if "stand-by" in sys.orig_argv and step > AWAITING_STEP:
         print("a former standby trains")
@@ -34,4 +39,7 @@ def on_step(step):
     while not has_standby(phrase):
         time.sleep(0.05)
     if os.path.exists("worker.kill"):
+        # A standby that can't load the script is followed by another.
+        while count_starts() < (2 if "can't load" in phrase else 1):
+            time.sleep(0.05)
         os.kill(os.getpid(), signal.SIGKILL)

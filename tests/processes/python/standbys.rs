@@ -4,7 +4,7 @@ use std::fs;
 
 use harness::python::ScriptJob;
 
-const WAITS: &str = "the standby waits here until it is needed";
+const REFUSAL: &str = "a standby can't load this script, which would be changing data/imports";
 
 #[test]
 #[ignore = "waits for a standby"]
@@ -27,21 +27,21 @@ fn long_standby_that_is_not_needed_has_no_effect_and_leaves_nothing() {
     let Some(job) = ScriptJob::tiny(COUNTS_IMPORTS) else {
         return;
     };
-    job.await_standby(&format!("{WAITS}: changing data/imports"));
+    job.await_standby(REFUSAL);
     job.train("--workers 1");
     assert_eq!(fs::read_to_string(job.path("data/imports")).unwrap(), "x");
     let logs = job.logs();
     assert!(logs.contains("started a standby"), "{logs}");
-    assert!(!logs.contains(WAITS), "{logs}");
+    assert!(!logs.contains(REFUSAL), "{logs}");
 }
 
 #[test]
 #[ignore = "waits for a standby"]
-fn long_standby_continues_its_set_up_once_it_is_needed() {
+fn long_script_whose_set_up_writes_gets_a_standby_that_has_only_imported_torch() {
     let Some(job) = ScriptJob::tiny(COUNTS_IMPORTS) else {
         return;
     };
-    job.assert_standby_changes_nothing(WAITS, "");
+    job.assert_standby_changes_nothing(REFUSAL, "");
     // The reference's worker, two more, and the standby.
     let imports = fs::read_to_string(job.path("data/imports")).unwrap();
     assert_eq!(imports, "xxxx");

@@ -210,6 +210,7 @@ async fn handle_events(
             break shutdown;
         }
     };
+    agent.context.standbys.dismiss_all().await;
     link.close().await;
     anyhow::ensure!(!shutdown.failed, shutdown.reason);
     Ok(())

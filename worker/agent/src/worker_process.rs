@@ -284,7 +284,7 @@ async fn supervise(
         // A supervisor or a sandbox's launcher forwards SIGTERM to its children itself.
         if running.supervised.is_some() {
             child.begin_relayed_stop(SUPERVISOR_GRACE);
-        } else if is_suspended(worker_pid) {
+        } else if stays_suspended(worker_pid).await {
             // It can't handle SIGTERM, so its replacement would wait for the whole grace period.
             child.begin_stop(Duration::ZERO);
         } else if running.sandbox.is_some() {
@@ -309,9 +309,17 @@ async fn supervise(
     Some(violation)
 }
 
-/// Whether the process is stopped by a signal or a debugger.
-fn is_suspended(pid: u32) -> bool {
-    let process = procfs::process::Process::new(pid.cast_signed());
-    let status = process.and_then(|process| process.stat());
-    status.is_ok_and(|status| matches!(status.state, 'T' | 't'))
+/// Whether the process is stopped by a signal or a debugger, and not only throttled by chaos.
+async fn stays_suspended(pid: u32) -> bool {
+    const SAMPLES: u32 = 100;
+    const SAMPLE_PERIOD: Duration = Duration::from_millis(1);
+    for _ in 0..SAMPLES {
+        let process = procfs::process::Process::new(pid.cast_signed());
+        let status = process.and_then(|process| process.stat());
+        if !status.is_ok_and(|status| matches!(status.state, 'T' | 't')) {
+            return false;
+        }
+        tokio::time::sleep(SAMPLE_PERIOD).await;
+    }
+    true
 }

@@ -3,7 +3,7 @@
 // When a job is submitted, Convoy pins its code folder: it takes a snapshot of the files. This
 // library redirects reads of such a file from its original path to the pinned copy, so that later
 // edits don't affect the job. Writes, and all other files, are left alone, but writes can be logged.
-// In a standby, they wait.
+// A standby may make none.
 //
 // The wrappers get their symbol names from asm labels instead of being declared under those names,
 // because the declarations in glibc's headers differ between versions.
@@ -102,7 +102,7 @@ static int flags_of(const char *mode) {
 }
 
 #define OPEN(Result, failure, folder, flags, ...)      \
-    if (!only_reads(flags) || (flags) & O_CREAT) wait_before_changing(folder, path); \
+    if (!only_reads(flags) || (flags) & O_CREAT) stop_before_changing(folder, path); \
     Entry *entry = find(folder, path);                 \
     path = path_to_open(entry, path, flags);           \
     Result result = next(__VA_ARGS__);                 \
@@ -201,13 +201,13 @@ static int record_replacement(Entry *entry, int result) {
 // A pinned file appears to exist even if its original is gone, so deleting it must succeed, even if
 // another worker has already done so.
 #define DELETE(folder, ...)            \
-    wait_before_changing(folder, path); \
+    stop_before_changing(folder, path); \
     Entry *entry = find(folder, path); \
     return record_replacement(entry, entry && is_deleted(entry) ? 0 : next(__VA_ARGS__));
 
 #define RENAME(from_folder, to_folder, ...) \
-    wait_before_changing(from_folder, from); \
-    wait_before_changing(to_folder, to); \
+    stop_before_changing(from_folder, from); \
+    stop_before_changing(to_folder, to); \
     if (*write_log && to) log_write(to_folder, to); \
     return record_replacement(find(from_folder, from), record_replacement(find(to_folder, to), next(__VA_ARGS__)));
 
@@ -230,7 +230,7 @@ static void forget_ended_worker(char *const envp[]) {
 // EXPOSED.
 #define START(Result, has_failed, program, envp, ...)     \
     if (!table) return next(__VA_ARGS__);                 \
-    wait_before("starting a program", program);           \
+    stop_before("starting a program", program);           \
     Entry *entry = find(AT_FDCWD, program);               \
     if (entry) entry->state |= USED | EXPOSED;            \
     forget_ended_worker(envp);                            \
@@ -251,7 +251,7 @@ typedef char *const *Strings;
     WRAP(int, creat##size, (const char *path, mode_t mode), OPEN(int, -1, AT_FDCWD, O_WRONLY | O_TRUNC, path, mode)) \
     WRAP(FILE *, fopen##size, (const char *path, const char *mode), OPEN(FILE *, NULL, AT_FDCWD, flags_of(mode), path, mode)) \
     WRAP(FILE *, freopen##size, (const char *path, const char *mode, FILE *old), OPEN(FILE *, NULL, AT_FDCWD, flags_of(mode), path, mode, old)) \
-    WRAP(int, truncate##size, (const char *path, off_t length), wait_before_changing(AT_FDCWD, path); return record_replacement(find(AT_FDCWD, path), next(path, length));) \
+    WRAP(int, truncate##size, (const char *path, off_t length), stop_before_changing(AT_FDCWD, path); return record_replacement(find(AT_FDCWD, path), next(path, length));) \
     WRAP(int, stat##size, (const char *path, void *out), return next(path_to_inspect(AT_FDCWD, path), out);)         \
     WRAP(int, lstat##size, (const char *path, void *out), return next(path_to_inspect(AT_FDCWD, path), out);)        \
     WRAP(int, fstatat##size, (int at, const char *path, void *out, int flags), return next(at, path_to_inspect(at, path), out, flags);) \
@@ -279,15 +279,24 @@ WRAP(int, rename, (const char *from, const char *to), RENAME(AT_FDCWD, AT_FDCWD,
 WRAP(int, renameat, (int from_at, const char *from, int to_at, const char *to), RENAME(from_at, to_at, from_at, from, to_at, to))
 WRAP(int, renameat2, (int from_at, const char *from, int to_at, const char *to, unsigned flags), RENAME(from_at, to_at, from_at, from, to_at, to, flags))
 
-WRAP(int, mkdir, (const char *path, mode_t mode), wait_before_creating(AT_FDCWD, path); return next(path, mode);)
-WRAP(int, mkdirat, (int at, const char *path, mode_t mode), wait_before_creating(at, path); return next(at, path, mode);)
-WRAP(int, rmdir, (const char *path), wait_before_changing(AT_FDCWD, path); return next(path);)
-WRAP(int, link, (const char *target, const char *path), wait_before_creating(AT_FDCWD, path); return next(target, path);)
-WRAP(int, symlink, (const char *target, const char *path), wait_before_creating(AT_FDCWD, path); return next(target, path);)
+WRAP(int, mkdir, (const char *path, mode_t mode), stop_before_creating(AT_FDCWD, path); return next(path, mode);)
+WRAP(int, mkdirat, (int at, const char *path, mode_t mode), stop_before_creating(at, path); return next(at, path, mode);)
+WRAP(int, rmdir, (const char *path), stop_before_changing(AT_FDCWD, path); return next(path);)
+WRAP(int, link, (const char *target, const char *path), stop_before_creating(AT_FDCWD, path); return next(target, path);)
+WRAP(int, symlink, (const char *target, const char *path), stop_before_creating(AT_FDCWD, path); return next(target, path);)
+WRAP(int, linkat, (int from, const char *target, int at, const char *path, int flags), stop_before_creating(at, path); return next(from, target, at, path, flags);)
+WRAP(int, symlinkat, (const char *target, int at, const char *path), stop_before_creating(at, path); return next(target, at, path);)
+WRAP(int, chmod, (const char *path, mode_t mode), stop_before_changing(AT_FDCWD, path); return next(path, mode);)
+WRAP(int, utimensat, (int at, const char *path, const void *times, int flags), stop_before_changing(at, path); return next(at, path, times, flags);)
+WRAP(int, flock, (int file, int operation), stop_before("locking a file", NULL); return next(file, operation);)
 
 // An address begins with its family. Streamed data comes from the agent, through a Unix socket.
 WRAP(int, connect, (int socket, const sa_family_t *address, socklen_t length),
-    if (holds_effects() && address && *address != AF_UNIX) wait_before("opening a connection", NULL);
+    if (address && *address != AF_UNIX) stop_before("using the network", NULL);
+    return next(socket, address, length);)
+// The port follows the family. Port 0, which Gloo and urllib3 bind, is taken from nobody.
+WRAP(int, bind, (int socket, const sa_family_t *address, socklen_t length),
+    if (address && *address != AF_UNIX && address[1]) stop_before("using the network", NULL);
     return next(socket, address, length);)
 
 WRAP(int, execv, (const char *path, Strings argv), START(int, true, path, environ, path, argv))

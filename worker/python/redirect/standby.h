@@ -1,27 +1,28 @@
-// Holds back the *effects* of a standby, a process that loads a job before it is needed as a worker:
-// it waits before it changes a file, starts a program or opens a network connection. So a script's
-// set-up has no effect that it would not have had without the standby. `src/standby.rs` calls the
-// two exported functions.
+// Keeps a *standby*, a process that loads a job before it is needed as a worker, from having
+// *effects*: it is killed before it changes a file, starts a program or uses the network. Letting
+// it wait there would not do, since it would later act on what it had found hours before.
+// `src/standby.rs` calls the two exported functions.
 
-#include <linux/futex.h>
+#include <signal.h>
 #include <stdatomic.h>
 
 #include "table.h"
 
-// Whether effects are held. Forked processes share it. Null in a process that was never a standby.
-static _Atomic uint32_t *is_held;
+// The standby's pid while effects are forbidden, and then 0. Forked processes share it. Null in a
+// process that was never a standby.
+static _Atomic pid_t *standby;
 
 // Paths that contain one of these are not the user's.
 static const char *const OWN_PATHS[] = {"/dev/null", "/__pycache__", "/proc/self/fd/"};
 
-static bool holds_effects(void) { return is_held && *is_held; }
+static bool forbids_effects(void) { return standby && *standby; }
 
-static void wait_before(const char *action, const char *subject) {
-    if (!holds_effects()) return;
-    int saved = errno;
-    dprintf(STDERR_FILENO, "the standby waits here until it is needed: %s %s\n", action, subject ? subject : "");
-    while (*is_held) syscall(SYS_futex, is_held, FUTEX_WAIT, 1, NULL, NULL, 0);
-    errno = saved;
+static void stop_before(const char *action, const char *subject) {
+    pid_t pid = standby ? *standby : 0;
+    if (!pid) return;
+    dprintf(STDERR_FILENO, "a standby can't load this script, which would be %s %s\n", action, subject ? subject : "");
+    kill(pid, SIGKILL);
+    _exit(EXIT_FAILURE);
 }
 
 // Not inlined, so that other calls don't pay for its large stack buffer.
@@ -38,14 +39,14 @@ __attribute__((noinline)) static bool is_own_path(int folder, const char *path) 
     return false;
 }
 
-static void wait_before_changing(int folder, const char *path) {
-    if (holds_effects() && path && !is_own_path(folder, path)) wait_before("changing", path);
+static void stop_before_changing(int folder, const char *path) {
+    if (forbids_effects() && path && !is_own_path(folder, path)) stop_before("changing", path);
 }
 
 // Creating what exists already fails without an effect.
-static void wait_before_creating(int folder, const char *path) {
+static void stop_before_creating(int folder, const char *path) {
     struct stat status;
-    if (holds_effects() && path && !inspect(folder, path, &status)) wait_before_changing(folder, path);
+    if (forbids_effects() && path && !inspect(folder, path, &status)) stop_before_changing(folder, path);
 }
 
 // Catches up on the pinned files that workers have written since this process started.
@@ -55,26 +56,26 @@ static void read_written_list(void) {
     char *path = NULL;
     for (size_t capacity = 0; getdelim(&path, &capacity, '\0', list) > 0;) {
         Entry *entry = find(AT_FDCWD, path);
-        if (entry) entry->state |= WRITTEN;
+        struct stat status;
+        if (entry && inspect(AT_FDCWD, path, &status)) entry->state |= WRITTEN;
     }
     free(path);
     fclose(list);
 }
 
-// Returns false if effects can't be held.
-bool convoy_hold_effects(void) {
-    void *shared = mmap(NULL, sizeof *is_held, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+// Returns false if it fails.
+bool convoy_forbid_effects(void) {
+    void *shared = mmap(NULL, sizeof *standby, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (!table || shared == MAP_FAILED) return false;
-    is_held = shared;
-    *is_held = 1;
+    standby = shared;
+    *standby = getpid();
     return true;
 }
 
-// Returns false if no effects were held.
-bool convoy_release_effects(void) {
-    if (!holds_effects()) return false;
+// Makes the process a worker. Returns false if it has no pinned files.
+bool convoy_activate(void) {
+    if (!table) return false;
     read_written_list();
-    *is_held = 0;
-    syscall(SYS_futex, is_held, FUTEX_WAKE, INT_MAX, NULL, NULL, 0);
+    if (standby) *standby = 0;
     return true;
 }

@@ -174,14 +174,14 @@ fn work(arguments: WorkerArguments) -> anyhow::Result<()> {
 fn stand_by(arguments: &StandbyArguments) -> anyhow::Result<()> {
     let spec = convoy_runtime::read_spec(&arguments.spec_file)?;
     let agent = arguments.parent_pid;
-    if arguments.gpu {
+    if arguments.only_imports {
         calls::import_torch(spec.training.reproducibility == Reproducibility::Bitwise)?;
         let activation = standby::wait_for_activation(agent);
         calls::update_environment(activation.environment)?;
         return work(activation.arguments);
     }
     calls::find_temporary_folder()?;
-    standby::hold_effects()?;
+    standby::forbid_effects()?;
     let on_gpu = false;
     run_with_session(on_gpu, move |loader| {
         let activation = move || standby::wait_for_activation(agent);

@@ -41,6 +41,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(set_validating, module)?)?;
     module.add_function(wrap_pyfunction!(set_waiting_for_batch, module)?)?;
     module.add_function(wrap_pyfunction!(redirect_library, module)?)?;
+    module.add_function(wrap_pyfunction!(crate::standby::wait_until_worker, module)?)?;
     module.add_function(wrap_pyfunction!(to_bytes, module)?)?;
     module.add_function(wrap_pyfunction!(to_floats, module)?)
 }

@@ -1,9 +1,10 @@
 //! A *standby* is a process that the agent starts ahead of a failure, and that becomes the job's
 //! next worker on its node. This is the worker's end of the socket through which the agent learns
-//! when to start one, and activates it. The other end is in `worker/agent/src/standby.rs`.
+//! when to start one, and activates it. The other end is in
+//! `worker/agent/src/worker_process/standbys.rs`.
 //!
-//! On CPUs a standby loads the whole job, as far as it gets without *effects*: see
-//! `redirect/standby.h`. On GPUs it only imports torch, since it has no GPU yet.
+//! A standby loads the whole job, unless that would have *effects* (`redirect/standby.h`) or needs
+//! a GPU. Then it only imports torch.
 #![expect(unsafe_code, reason = "calls the preloaded library of `redirect`")]
 
 use std::collections::BTreeMap;
@@ -15,9 +16,10 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use clap::Parser;
 use convoy_runtime::{Activation, WorkerArguments};
+use pyo3::prelude::*;
 use serde::Deserialize;
 
 /// A worker asks for a standby once it has trained for this long. So the standby never delays a
@@ -25,13 +27,15 @@ use serde::Deserialize;
 const TRAINING_BEFORE_REQUEST: Duration = Duration::from_secs(10);
 
 static AGENT: OnceLock<File> = OnceLock::new();
+/// Exists in a standby that loads the job, and is set when that becomes a worker.
+static ACTIVATED: OnceLock<OnceLock<()>> = OnceLock::new();
 
 #[derive(clap::Args)]
 pub(crate) struct StandbyArguments {
     #[arg(long)]
     pub(crate) spec_file: PathBuf,
     #[arg(long)]
-    pub(crate) gpu: bool,
+    pub(crate) only_imports: bool,
     #[arg(long)]
     pub(crate) parent_pid: Option<u32>,
 }
@@ -77,19 +81,27 @@ impl StandbyRequest {
     }
 }
 
-pub(crate) fn hold_effects() -> anyhow::Result<()> {
-    let is_held = call_preloaded(c"convoy_hold_effects");
-    ensure!(is_held, "cannot keep a standby from changing files");
-    Ok(())
+pub(crate) fn forbid_effects() -> anyhow::Result<()> {
+    ACTIVATED.get_or_init(OnceLock::new);
+    call_preloaded(c"convoy_forbid_effects")
 }
 
-/// Blocks until the agent activates this process, and then releases its effects. If the agent closes
+/// Blocks while this process is a standby.
+#[pyfunction]
+pub(crate) fn wait_until_worker(py: Python<'_>) {
+    if let Some(activated) = ACTIVATED.get() {
+        py.detach(|| activated.wait());
+    }
+}
+
+/// Blocks until the agent activates this process, and then allows its effects. If the agent closes
 /// the socket instead, the process ends without running any of the script's exit handlers.
 pub(crate) fn wait_for_activation(parent_pid: Option<u32>) -> Activation {
-    let Some(message) = receive() else {
+    let message = receive().filter(|_| call_preloaded(c"convoy_activate").is_ok());
+    let Some(message) = message else {
         convoy_process::force_exit();
     };
-    call_preloaded(c"convoy_release_effects");
+    ACTIVATED.get_or_init(OnceLock::new).get_or_init(|| ());
     let mut arguments = Flags::parse_from(message.arguments).worker;
     arguments.parent_pid = parent_pid;
     Activation {
@@ -104,12 +116,14 @@ fn receive() -> Option<Message> {
     serde_json::from_str(&line).ok()
 }
 
-/// Calls a function of `redirect/standby.h`. Returns false if the library is not loaded.
-fn call_preloaded(name: &CStr) -> bool {
+/// Calls a function of `redirect/standby.h`.
+fn call_preloaded(name: &CStr) -> anyhow::Result<()> {
     // SAFETY: the name ends with NUL.
     let address = unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) };
     // SAFETY: both functions have this type, and null becomes `None`.
     let function =
         unsafe { std::mem::transmute::<*mut c_void, Option<extern "C" fn() -> bool>>(address) };
-    function.is_some_and(|function| function())
+    let function = function.context("a standby needs the job's pinned code")?;
+    ensure!(function(), "{name:?} has failed");
+    Ok(())
 }

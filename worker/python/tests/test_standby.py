@@ -1,6 +1,7 @@
-"""The preloaded library holds back what a standby would do to the world."""
+"""The preloaded library keeps a standby from changing anything."""
 
 import os
+import signal
 import subprocess
 import sys
 
@@ -8,22 +9,17 @@ import convoy_native
 import pytest
 from convoy_worker.process import pins
 
-# A line of input activates the standby.
 STANDBY = """
 import ctypes, os, shutil, socket, sqlite3, subprocess, sys
 library = ctypes.CDLL(None)
-assert library.convoy_hold_effects() & 1
-if os.fork() == 0:
-    sys.stdin.readline()
-    library.convoy_release_effects()
-    os._exit(0)
+assert library.convoy_forbid_effects() & 1
 """
-WAITS = "the standby waits here until it is needed"
+REFUSAL = "a standby can't load this script"
 
 
 @pytest.fixture
-def start(tmp_path, monkeypatch):
-    """Starts a standby in a project with the pinned file `old`, and an empty folder."""
+def run(tmp_path, monkeypatch):
+    """Runs a standby in a project with the pinned file `old`, and an empty folder."""
     root = tmp_path.resolve()
     for folder in ("copy", "project"):
         (root / folder).mkdir()
@@ -38,17 +34,16 @@ def start(tmp_path, monkeypatch):
     (root / "table").write_bytes(pins.encode_table(pins.read_list(), str(root / "library.so")))
     variables = {"LD_PRELOAD": str(root / "library.so"), pins.TABLE_VARIABLE: str(root / "table")}
 
-    def start_standby(code):
-        return subprocess.Popen(
-            [sys.executable, "-I", "-u", "-c", STANDBY + code],
+    def run_standby(code):
+        return subprocess.run(
+            [sys.executable, "-I", "-c", STANDBY + code],
             env=os.environ | variables,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
+            capture_output=True,
             text=True,
+            check=False,
         )
 
-    return start_standby
+    return run_standby
 
 
 def contents(folder):
@@ -72,35 +67,35 @@ def contents(folder):
         "os.waitpid(pid, 0) if (pid := os.fork()) else open('new', 'w')",
     ],
 )
-def test_effect_waits_for_the_activation(start, tmp_path, effect):
+def test_effect_kills_a_standby_but_not_a_worker(run, tmp_path, effect):
     before = contents(tmp_path / "project")
-    with start(effect) as standby:
-        assert standby.stdout.readline().startswith(WAITS)
-        assert contents(tmp_path / "project") == before
-        standby.communicate("\n")
-    assert standby.returncode == 0
+    standby = run(effect)
+    assert standby.returncode == -signal.SIGKILL
+    assert standby.stderr.startswith(REFUSAL)
+    assert contents(tmp_path / "project") == before
+    assert run(f"library.convoy_activate(); {effect}").returncode == 0
     assert contents(tmp_path / "project") != before
 
 
-def test_connection_waits_for_the_activation(start):
-    code = "server = socket.create_server(('127.0.0.1', 0))\n"
-    with start(code + "socket.socket().connect(server.getsockname())") as standby:
-        assert standby.stdout.readline().startswith(f"{WAITS}: opening a connection")
-        standby.communicate("\n")
-    assert standby.returncode == 0
+@pytest.mark.parametrize("call", ["bind", "connect"])
+def test_network_is_closed_to_a_standby(run, call):
+    standby = run(f"socket.socket().{call}(('127.0.0.1', 8080))")
+    assert standby.returncode == -signal.SIGKILL
+    assert "using the network" in standby.stderr
 
 
-def test_reading_and_making_an_existing_folder_do_not_wait(start):
+def test_standby_may_bind_a_port_that_the_system_chooses(run):
+    assert run("socket.socket().bind(('127.0.0.1', 0))").returncode == 0
+
+
+def test_standby_may_read_and_make_an_existing_folder(run):
     code = "os.makedirs('folder', exist_ok=True); open(os.devnull, 'w'); print(open('old').read())"
-    with start(code) as standby:
-        assert standby.stdout.readline() == "pinned\n"
-        standby.communicate("\n")
+    assert run(code).stdout == "pinned\n"
 
 
-def test_pinned_file_that_a_worker_wrote_meanwhile_is_read_as_written(start, tmp_path):
+def test_pinned_file_that_a_worker_wrote_meanwhile_is_read_as_written(run, tmp_path):
     written = tmp_path.resolve() / "project/old"
-    with start("os.mkdir('new'); print(open('old').read())") as standby:
-        assert standby.stdout.readline().startswith(WAITS)
-        written.write_text("written")
-        (tmp_path / "copy.written").write_bytes(os.fsencode(written) + b"\0")
-        assert standby.communicate("\n")[0] == "written\n"
+    written.write_text("written")
+    (tmp_path / "copy.written").write_bytes(os.fsencode(written) + b"\0")
+    standby = run("print(open('old').read()); library.convoy_activate(); print(open('old').read())")
+    assert standby.stdout == "pinned\nwritten\n"

@@ -24,7 +24,7 @@ mod write_retry;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use convoy_access::TOKEN_VARIABLE;
 use convoy_common::spec::JobSpec;
 use convoy_engine::EngineLoader;
@@ -72,7 +72,7 @@ pub struct Activation {
 /// Until then it has no port, no token and no session.
 ///
 /// # Errors
-/// As [`run`], and if loading fails.
+/// As [`run`].
 pub fn stand_by(
     spec: JobSpec,
     agent: Option<u32>,
@@ -91,7 +91,11 @@ pub fn stand_by(
         let mut loading = Loading::start(spec, Arc::clone(&loader))?;
         let mut activation = tokio::select! {
             activation = receiver => activation?,
-            failure = loading.failure() => bail!(failure),
+            failure = loading.failure() => {
+                tracing::warn!(%failure, "a standby can't load this job");
+                // The script's exit handlers must not run.
+                convoy_process::force_exit();
+            }
         };
         let token = activation.environment.remove(TOKEN_VARIABLE);
         let config = activation.arguments.config(token)?;

@@ -72,8 +72,7 @@ impl SandboxProcess {
         self.worker_pid
     }
 
-    /// The socket to a worker that [has one](convoy_sandbox::Program::has_socket). Use it only after
-    /// [`Self::start`].
+    /// The socket to a worker that has one. Use it only after [`Self::start`].
     pub(crate) fn worker_socket(&self) -> io::Result<UnixStream> {
         UnixStream::from_std(self.socket.as_fd().try_clone_to_owned()?.into())
     }

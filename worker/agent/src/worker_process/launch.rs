@@ -95,10 +95,11 @@ pub(super) async fn launch(
 ) -> Result<RunningWorker, LaunchError> {
     let resources = acquire(context, inputs, assignment, may_use_whole_node).await?;
     let program = Program::new(context, inputs, assignment, &resources).await?;
-    if let Some(standby) = keeper.take().await
-        && standby.suits(&resources)
-    {
-        return standby.activate(context, assignment, resources).await;
+    if let Some(mut standby) = keeper.take().await {
+        if standby.suits(&resources) && standby.rename_log(&assignment.worker).is_ok() {
+            return Ok(standby.activate(context, assignment, resources).await);
+        }
+        standby.dismiss(context).await;
     }
     let prepared = prepare(context, assignment, &resources, program)?;
     let sandbox = prepared.sandbox.as_ref();

@@ -1,19 +1,21 @@
-//! Keeps a *standby* for each script that trains on this node: a process that has done the slow part
-//! of a worker's start, and becomes the job's next worker here.
+//! Keeps a *standby* for each script that trains on this node: a process that has done the slow
+//! part of a worker's start, and becomes the job's next worker here.
 //!
 //! A task for each job owns the standby. It dismisses that when memory is short, and ends when the
 //! job's last [`StandbyKeeper`] is dropped.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use convoy_common::ids::JobId;
+use convoy_common::owner::OwnerToken;
 use convoy_session::agent::Assignment;
 use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
+use tracing::Instrument;
 
 use super::WorkerContext;
 use super::launch::{Standby, StandbyPlan};
@@ -35,27 +37,56 @@ enum Request {
         worker_bytes: u64,
     },
     Take(oneshot::Sender<Standby>),
+    End,
 }
 
-/// The task of each job, by job id and owner token.
+#[derive(Debug)]
+struct Task {
+    job: JobId,
+    token: OwnerToken,
+    requests: mpsc::WeakUnboundedSender<Request>,
+    handle: JoinHandle<()>,
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct Standbys(Mutex<BTreeMap<(JobId, u64), mpsc::WeakUnboundedSender<Request>>>);
+pub(crate) struct Standbys(Mutex<Vec<Task>>);
+
+impl Standbys {
+    /// Returns when their processes and files are gone.
+    pub(crate) async fn dismiss_all(&self) {
+        let tasks = std::mem::take(&mut *locked(&self.0));
+        for task in tasks {
+            // Otherwise the task is ending already.
+            if let Some(requests) = task.requests.upgrade() {
+                let _ = requests.send(Request::End);
+            }
+            let _ = task.handle.await;
+        }
+    }
+}
 
 /// A worker's handle on the task of its job.
 pub(super) struct StandbyKeeper(mpsc::UnboundedSender<Request>);
 
 impl StandbyKeeper {
     pub(super) fn new(context: &Arc<WorkerContext>, assignment: &Assignment) -> Self {
-        let job = assignment.worker.job.clone();
-        let key = (job.clone(), assignment.owner.token.0);
+        let (job, token) = (assignment.worker.job.clone(), assignment.owner.token);
         let mut tasks = locked(&context.standbys.0);
-        tasks.retain(|_, task| task.strong_count() > 0);
-        if let Some(sender) = tasks.get(&key).and_then(mpsc::WeakUnboundedSender::upgrade) {
+        tasks.retain(|task| !task.handle.is_finished());
+        let mut own_tasks = tasks
+            .iter()
+            .filter(|task| task.job == job && task.token == token);
+        if let Some(sender) = own_tasks.find_map(|task| task.requests.upgrade()) {
             return Self(sender);
         }
         let (sender, requests) = mpsc::unbounded_channel();
-        tasks.insert(key, sender.downgrade());
-        tokio::spawn(keep(Arc::clone(context), job, requests));
+        let work = keep(Arc::clone(context), requests);
+        tasks.push(Task {
+            handle: tokio::spawn(work.instrument(tracing::info_span!("standby", %job))),
+            requests: sender.downgrade(),
+            job,
+            token,
+        });
         Self(sender)
     }
 
@@ -94,20 +125,15 @@ impl StandbyKeeper {
     }
 }
 
-async fn keep(
-    context: Arc<WorkerContext>,
-    job: JobId,
-    mut requests: mpsc::UnboundedReceiver<Request>,
-) {
+async fn keep(context: Arc<WorkerContext>, mut requests: mpsc::UnboundedReceiver<Request>) {
     let mut standby: Option<Standby> = None;
     let mut min_available_bytes = 0;
     loop {
         let request = tokio::select! {
             request = requests.recv() => request,
-            () = sleep(CHECK_PERIOD), if standby.is_some() => {
-                let must_go = |own: &mut Standby| must_go(&context, &job, own, min_available_bytes);
-                if let Some(standby) = standby.take_if(must_go) {
-                    standby.dismiss(&context).await;
+            () = wait_until_unfit(&context, standby.as_ref(), min_available_bytes) => {
+                if let Some(unfit) = standby.take() {
+                    standby = replace(&context, unfit).await;
                 }
                 continue;
             }
@@ -116,13 +142,13 @@ async fn keep(
             Some(Request::Start { .. }) if standby.is_some() => {}
             Some(Request::Start { plan, worker_bytes }) => {
                 min_available_bytes = worker_bytes;
-                standby = start(&context, &job, *plan, worker_bytes).await;
+                standby = start(&context, *plan, worker_bytes).await;
             }
             Some(Request::Take(reply)) => {
                 // If the launch has been cancelled, the standby stays.
                 standby = standby.and_then(|standby| reply.send(standby).err());
             }
-            None => break,
+            Some(Request::End) | None => break,
         }
     }
     if let Some(standby) = standby {
@@ -130,47 +156,54 @@ async fn keep(
     }
 }
 
-async fn start(
-    context: &WorkerContext,
-    job: &JobId,
-    plan: StandbyPlan,
-    worker_bytes: u64,
-) -> Option<Standby> {
+async fn start(context: &WorkerContext, plan: StandbyPlan, worker_bytes: u64) -> Option<Standby> {
     let available_mib = memory::available_bytes() >> 20;
     let needed_mib = (MIN_AVAILABLE_WORKERS * worker_bytes) >> 20;
     if available_mib < needed_mib {
-        tracing::info!(%job, available_mib, needed_mib, "too little memory for a standby");
+        tracing::info!(available_mib, needed_mib, "too little memory for a standby");
         return None;
     }
-    match plan.start(context).await {
-        Ok(standby) => {
-            tracing::info!(%job, pid = standby.pid, "started a standby");
-            Some(standby)
-        }
-        Err(error) => {
-            tracing::warn!(%job, error = error_text(&error), "cannot start a standby");
-            None
-        }
-    }
+    log_start(plan.start(context).await)
 }
 
-/// Logs the reason if the standby has ended or takes memory that others need.
-fn must_go(
+async fn replace(context: &WorkerContext, unfit: Standby) -> Option<Standby> {
+    if unfit.has_exited() {
+        tracing::info!("the standby has exited, since it can't load the job ahead of time");
+        return log_start(unfit.fall_back(context).await);
+    }
+    unfit.dismiss(context).await;
+    None
+}
+
+fn log_start(outcome: anyhow::Result<Standby>) -> Option<Standby> {
+    match &outcome {
+        Ok(standby) => tracing::info!(pid = standby.pid(), "started a standby"),
+        Err(error) => tracing::warn!(error = error_text(error), "the job has no standby"),
+    }
+    outcome.ok()
+}
+
+/// Completes when the standby has exited, exceeds a limit, or takes memory that others need.
+async fn wait_until_unfit(
     context: &WorkerContext,
-    job: &JobId,
-    standby: &Standby,
+    standby: Option<&Standby>,
     min_available_bytes: u64,
-) -> bool {
-    if let Some(exit) = standby.exit() {
-        let last_line = standby.last_line();
-        tracing::warn!(%job, how = exit.message, last_line, "the standby has ended");
-        return true;
+) {
+    let Some(standby) = standby else {
+        return std::future::pending().await;
+    };
+    let exit_or_shortage = async {
+        while !standby.has_exited() {
+            if memory::available_bytes() < min_available_bytes {
+                return tracing::info!("ending the standby, since memory is short");
+            }
+            sleep(CHECK_PERIOD).await;
+        }
+    };
+    tokio::select! {
+        () = exit_or_shortage => {}
+        violation = standby.wait_for_violation(context) => {
+            tracing::warn!(%violation, "ending the standby");
+        }
     }
-    let used_mib = memory::used_bytes(standby.pid).unwrap_or_default() >> 20;
-    let is_over_limit = context.limits.memory_mib.is_some_and(|mib| used_mib > mib);
-    let is_short = is_over_limit || memory::available_bytes() < min_available_bytes;
-    if is_short {
-        tracing::info!(%job, used_mib, "dismissing the standby, since memory is short");
-    }
-    is_short
 }

@@ -115,7 +115,7 @@ def require_torch(on_gpu: bool) -> None:
 
 
 def import_torch(is_bitwise: bool) -> None:
-    """For a standby without a GPU: imports what a worker imports before it initialises CUDA."""
+    """For a standby: imports what a worker imports before CUDA and the script."""
     with importing_torch():
         import torch
 
@@ -129,5 +129,5 @@ def update_environment(variables: dict[str, str]) -> None:
 
 
 def find_temporary_folder() -> None:
-    """The first search writes a file, at which a standby would wait."""
+    """The first search writes a file, which a standby must not."""
     tempfile.gettempdir()

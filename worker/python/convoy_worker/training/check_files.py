@@ -6,6 +6,8 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+import convoy_native
+
 from convoy_worker.process import pins
 from convoy_worker.script import hook_files
 from convoy_worker.script.script import Script
@@ -27,6 +29,8 @@ class CheckFiles:
         call = self.script.trainer_call
         if not call:
             return
+        # What the start hooks may write depends on how far the job is, so a standby can't run them.
+        convoy_native.wait_until_worker()
         trainer = call.trainer
         output = trainer.default_root_dir if call.is_lightning else trainer.args.output_dir
         roots = [Path(root) for root in (Path.cwd(), pins.ORIGINAL, pins.COPY, output) if root]

@@ -125,12 +125,13 @@ async fn worker_command(
     Ok(command)
 }
 
-/// Like a script's [`worker_command`], without all that belongs to one worker. It sees no GPU.
+/// Like a script's [`worker_command`], without all that belongs to one worker.
 pub(super) fn standby_command(
     context: &WorkerContext,
     assignment: &Assignment,
     job: &JobResources,
     on_gpu: bool,
+    only_imports: bool,
 ) -> Result<Option<Command>, LaunchError> {
     let Some(mut command) = script_command(assignment, job)? else {
         return Ok(None);
@@ -138,9 +139,9 @@ pub(super) fn standby_command(
     command
         .args(["stand-by", "--spec-file"])
         .arg(job.folders.spec_file())
-        .args(on_gpu.then_some(GPU_FLAG))
+        .args(only_imports.then_some("--only-imports"))
         .envs(environment(&job.folders.spec, on_gpu, &context.data_plane))
-        .env("CUDA_VISIBLE_DEVICES", "");
+        .envs(on_gpu.then_some(("CUDA_VISIBLE_DEVICES", "")));
     add_job_variables(&mut command, context, job, on_gpu);
     Ok(Some(command))
 }

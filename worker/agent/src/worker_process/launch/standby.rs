@@ -1,25 +1,27 @@
-//! The process of a *standby*: its start, and its end as a worker or by dismissal. It has a worker's
-//! sandbox and limits, but no slot, GPU or token. Its side is in `worker/python/src/standby.rs`.
+//! The process of a *standby*: its start, and its end as a worker or by dismissal. It has a
+//! worker's sandbox and limits, but no slot, GPU or token. Its side is in
+//! `worker/python/src/standby.rs`.
 //!
-//! **Invariant:** dropping a [`Standby`] ends its process, by closing its socket, and deletes its log.
+//! **Invariant:** dropping a [`Standby`] closes its socket, which ends it, and deletes its log.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::sync::Arc;
+use std::{fs, io};
 
+use anyhow::ensure;
 use convoy_access::TOKEN_VARIABLE;
 use convoy_common::diagnostic::Diagnostic;
-use convoy_process::{ExitDescription, Signal};
+use convoy_common::ids::WorkerRef;
+use convoy_process::Signal;
 use convoy_session::agent::Assignment;
 use serde_json::json;
 use tempfile::TempPath;
 use tokio::io::AsyncWriteExt;
 
 use super::program::{Program, arguments, standby_command};
-use super::{
-    JobResources, LaunchError, Resources, RunningWorker, log_error, monitor_disks, prepare, spawn,
-};
+use super::{JobResources, Resources, RunningWorker, monitor_disks, prepare, spawn};
 use crate::gpus::GpuLease;
+use crate::limits::{Violation, wait_until_exceeded};
 use crate::log_file::LogFile;
 use crate::memory::children_of;
 use crate::preflight::GPU_FLAG;
@@ -33,6 +35,8 @@ pub(crate) struct StandbyPlan {
     assignment: Assignment,
     job: Arc<JobResources>,
     on_gpu: bool,
+    /// Otherwise it loads the whole job.
+    only_imports: bool,
 }
 
 impl StandbyPlan {
@@ -47,65 +51,107 @@ impl StandbyPlan {
             assignment: assignment.clone(),
             job: Arc::clone(&running.job),
             on_gpu,
+            only_imports: on_gpu,
         })
     }
 
     pub(crate) async fn start(self, context: &WorkerContext) -> anyhow::Result<Standby> {
-        let command = standby_command(context, &self.assignment, &self.job, self.on_gpu)?;
+        let mut builder = tempfile::Builder::new();
+        builder.prefix("worker-standby-").suffix(".log");
+        let log = builder.make_in(&self.job.folders.logs, LogFile::create)?;
+        let (log, log_path) = log.into_parts();
+        self.start_with_log(context, log, log_path).await
+    }
+
+    async fn start_with_log(
+        self,
+        context: &WorkerContext,
+        log: LogFile,
+        log_path: TempPath,
+    ) -> anyhow::Result<Standby> {
+        let Self {
+            assignment, job, ..
+        } = &self;
+        let command = standby_command(context, assignment, job, self.on_gpu, self.only_imports)?;
         let program = Program {
             command: command.ok_or_else(|| Diagnostic::bug("only scripts have standbys"))?,
             supervised: None,
         };
         let resources = Resources {
-            job: self.job,
+            job: Arc::clone(job),
             gpu: None,
             admission: None,
         };
-        let prepared = prepare(context, &self.assignment, &resources, program)?;
+        let prepared = prepare(context, assignment, &resources, program)?;
         let cgroups = context.limits.cgroups.as_ref();
         let cgroup = cgroups.map(|cgroups| cgroups.create_unnamed(prepared.limits));
-        let mut builder = tempfile::Builder::new();
-        builder.prefix("worker-standby-").suffix(".log");
-        let logs = &resources.job.folders.logs;
-        let (log, log_path) = builder.make_in(logs, LogFile::create)?.into_parts();
         let mut running = spawn(context, prepared, resources, cgroup.transpose()?, log)?;
-        let mut pid = running.child.pid();
-        set_oom_score(pid, FIRST_OOM_VICTIM);
+        let launcher = running.child.pid();
+        set_oom_score(launcher, FIRST_OOM_VICTIM);
         if let Some(sandbox) = &mut running.sandbox {
-            pid = sandbox.start(pid).await.unwrap_or(pid);
+            sandbox.start(launcher).await;
         }
         Ok(Standby {
-            pid,
+            plan: self,
             running,
-            _log_path: log_path,
+            log_path,
         })
     }
 }
 
 pub(crate) struct Standby {
-    pub(crate) pid: u32,
+    plan: StandbyPlan,
     running: RunningWorker,
     /// Deletes the log, unless that has been renamed.
-    _log_path: TempPath,
+    log_path: TempPath,
 }
 
 impl Standby {
-    pub(crate) fn exit(&self) -> Option<ExitDescription> {
-        self.running.child.exit()
+    pub(crate) fn pid(&self) -> u32 {
+        self.running.child.pid()
     }
 
-    pub(crate) fn last_line(&self) -> Option<String> {
-        self.running.log.last_lines().pop()
+    pub(crate) fn has_exited(&self) -> bool {
+        self.running.child.exit().is_some()
+    }
+
+    /// Completes when it exceeds a worker's limits.
+    pub(crate) async fn wait_for_violation(&self, context: &WorkerContext) -> Violation {
+        let (running, plan) = (&self.running, &self.plan);
+        let sandbox = running.sandbox.as_ref();
+        let disks = monitor_disks(context, &plan.assignment, &plan.job.folders, sandbox).await;
+        let (cgroup, memory_mib) = (running.cgroup.as_ref(), context.limits.memory_mib);
+        tokio::select! {
+            violation = wait_until_exceeded(self.pid(), cgroup, memory_mib) => violation,
+            violation = disks.wait_until_filling(self.pid()) => violation,
+            never = running.log.trim_periodically() => match never {},
+        }
+    }
+
+    /// Replaces one that has exited by one that only imports torch, unless it was such a one. The
+    /// log goes on, since it has the reason.
+    pub(crate) async fn fall_back(self, context: &WorkerContext) -> anyhow::Result<Self> {
+        let log = end(self.running, context).await;
+        ensure!(!self.plan.only_imports, "it has exited");
+        let plan = StandbyPlan {
+            only_imports: true,
+            ..self.plan
+        };
+        plan.start_with_log(context, log, self.log_path).await
     }
 
     /// Whether it is alive, and has loaded what a worker with these resources would load.
     pub(super) fn suits(&self, resources: &Resources) -> bool {
         let (own, other) = (&self.running.job, &resources.job);
-        self.exit().is_none()
+        !self.has_exited()
             && own.folders.spec == other.folders.spec
             && own.python.executable == other.python.executable
             && own.staged.working_dir == other.staged.working_dir
             && own.staged.environment == other.staged.environment
+    }
+
+    pub(super) fn rename_log(&mut self, worker: &WorkerRef) -> io::Result<()> {
+        self.running.log.rename(&self.plan.job.folders.logs, worker)
     }
 
     /// Makes it the worker of `assignment`.
@@ -114,13 +160,11 @@ impl Standby {
         context: &WorkerContext,
         assignment: &Assignment,
         resources: Resources,
-    ) -> Result<RunningWorker, LaunchError> {
+    ) -> RunningWorker {
         let mut running = self.running;
         let folders = &resources.job.folders;
         let sandbox = running.sandbox.as_ref();
         running.disks = monitor_disks(context, assignment, folders, sandbox).await;
-        let renamed = running.log.rename(&folders.logs, &assignment.worker);
-        renamed.map_err(log_error(&folders.logs))?;
         let agent_score = fs::read_to_string("/proc/self/oom_score_adj");
         set_oom_score(running.child.pid(), &agent_score.unwrap_or_default());
 
@@ -136,20 +180,24 @@ impl Standby {
         }
         running.gpu = resources.gpu;
         running._admission = resources.admission;
-        Ok(running)
+        running
     }
 
-    /// Kills it, and waits until its memory is free.
     pub(crate) async fn dismiss(self, context: &WorkerContext) {
-        let running = self.running;
-        if let Err(error) = running.child.signal(Signal::KILL) {
-            return tracing::warn!(%error, "cannot kill a standby");
-        }
-        let _ = running.exited.await;
-        if let Some(sandbox) = running.sandbox {
-            sandbox.finish(context.store.clone()).await;
-        }
+        end(self.running, context).await;
     }
+}
+
+/// Kills the process, waits until its memory is free, and returns its log.
+async fn end(running: RunningWorker, context: &WorkerContext) -> LogFile {
+    match running.child.signal(Signal::KILL) {
+        Ok(_) => drop(running.exited.await),
+        Err(error) => tracing::warn!(%error, "cannot kill a standby"),
+    }
+    if let Some(sandbox) = running.sandbox {
+        sandbox.finish(context.store.clone()).await;
+    }
+    running.log
 }
 
 /// Sets it for a process and its descendants. An error means that one of them has exited.
