@@ -1,7 +1,7 @@
 """Measures how long it takes to replace a hung worker, in a job of two with learned timeouts.
 
 Convoy's programs must be on the PATH. The times come from the script's own notes; see README.md.
-Exits with 1 if the median time until the replacement trains is over 15 s.
+Exits with 1 if the median time until the replacement trains is over 12 s.
 """
 
 import argparse
@@ -14,10 +14,10 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-MAX_REPLACEMENT_SECONDS = 15.0
+MAX_REPLACEMENT_SECONDS = 12.0
 STEP_SECONDS = 1.0
-# The job has learned its timeout by then.
-HANG_STEP = 8
+# The job has learned its timeout by then, and has a standby.
+HANG_STEP = 20
 SPEC = """name = "hang"
 [python]
 script = "hang_script.py"
@@ -87,7 +87,7 @@ def measure(arguments: argparse.Namespace, folder: Path) -> Result:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--steps", type=int, default=30)
+    parser.add_argument("--steps", type=int, default=26)
     parser.add_argument(
         "--min-workers",
         type=int,

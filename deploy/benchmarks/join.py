@@ -23,16 +23,18 @@ from typing import NamedTuple
 WARM_UP_STEPS = 8
 # The longest wait for the start, or for the replacement.
 TIMEOUT_SECONDS = 600
+BATCHES = {"linear": 4, "resnet18": 32}
 SPEC = """name = "join"
 [python]
 script = "join_script.py"
 [training]
 epochs = 1000
-global_batch = 4
+global_batch = {global_batch}
 data_shards = 2
 [checkpoints]
 folder = "checkpoints"
 [env]
+MODEL = "{model}"
 STATE_MB = "{state_mb}"
 NOTES_FOLDER = "{notes}"
 """
@@ -70,6 +72,10 @@ class Job(NamedTuple):
                 processes.setdefault(int(file.stem), {})[int(step)] = float(ended)
         return processes
 
+    def has_loaded_standby(self) -> bool:
+        logs = self.output.parent.rglob("worker-standby-*.log")
+        return any("numerics class" in log.read_text() for log in logs)
+
     def wait_until(self, goal: str, is_reached: Callable[[dict[int, StepEnds]], bool]) -> None:
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while not is_reached(self.step_ends()):
@@ -86,7 +92,7 @@ def running_job(arguments: argparse.Namespace, folder: Path) -> Iterator[Job]:
     project.mkdir()
     notes.mkdir()
     shutil.copy(Path(__file__).with_name("join_script.py"), project)
-    spec = SPEC.format(state_mb=arguments.state_mb, notes=notes)
+    spec = SPEC.format(**vars(arguments), global_batch=BATCHES[arguments.model], notes=notes)
     (project / "job.toml").write_text(spec)
     command = ["convoy", "run", "job.toml", "--workers", "2", "--plain", "--verbose"]
     with output.open("w") as file:
@@ -104,8 +110,10 @@ def is_warmed_up(processes: dict[int, StepEnds]) -> bool:
     return len(processes) == 2 and all(WARM_UP_STEPS in ends for ends in processes.values())
 
 
-def measure(job: Job) -> Result:
+def measure(job: Job, is_cold: bool) -> Result:
     job.wait_until("the end of its warm-up", is_warmed_up)
+    if not is_cold:
+        job.wait_until("a standby", lambda _: job.has_loaded_standby())
     survivor, victim = sorted(job.step_ends())
     kill_time = time.time()
     os.kill(victim, signal.SIGKILL)
@@ -129,7 +137,9 @@ def measure(job: Job) -> Result:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--state-mb", type=int, default=1000, help="weights and moments")
+    parser.add_argument("--model", choices=list(BATCHES), default="linear")
+    parser.add_argument("--state-mb", type=int, default=1000, help="of the linear model")
+    parser.add_argument("--cold", action="store_true", help="don't wait for the job's standby")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--verbose", action="store_true", help="show each run's output")
     parser.add_argument("--json", type=Path, help="write the results to this file")
@@ -137,7 +147,7 @@ def main() -> None:
     rounds = []
     for _ in range(arguments.rounds):
         with tempfile.TemporaryDirectory() as name, running_job(arguments, Path(name)) as job:
-            rounds.append(measure(job)._asdict())
+            rounds.append(measure(job, arguments.cold)._asdict())
     for field, label in LABELS.items():
         times = [result[field] for result in rounds]
         print(f"{label}: {statistics.median(times):.2f} s [{min(times):.2f}-{max(times):.2f}]")

@@ -8,6 +8,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
+IS_RESNET = os.environ["MODEL"] == "resnet18"
 STATE_MB = int(os.environ["STATE_MB"])
 NOTES = Path(os.environ["NOTES_FOLDER"])
 WIDTH = 500
@@ -16,10 +17,15 @@ LAYER_BYTES = 12 * WIDTH * WIDTH
 
 
 def dataset() -> Any:
-    return torch.utils.data.TensorDataset(torch.randn(20_000, WIDTH))
+    shape = (3, 32, 32) if IS_RESNET else (WIDTH,)
+    return torch.utils.data.TensorDataset(torch.randn(20_000, *shape))
 
 
 def model() -> nn.Module:
+    if IS_RESNET:
+        from torchvision.models import resnet18
+
+        return resnet18(num_classes=10)
     layers = max(1, round(STATE_MB * 1e6 / LAYER_BYTES))
     return nn.ModuleList(nn.Linear(WIDTH, WIDTH, bias=False) for _ in range(layers))
 
@@ -28,8 +34,10 @@ def optimizer(model: nn.Module, steps: int) -> Any:
     return torch.optim.AdamW(model.parameters(), lr=1e-5, fused=True)
 
 
-def loss(model: nn.ModuleList, batch: list[Tensor], progress: Any) -> Any:
+def loss(model: Any, batch: list[Tensor], progress: Any) -> Any:
     (points,) = batch
+    if IS_RESNET:
+        return model(points).square().mean()
     outputs = torch.stack([layer(points) for layer in model])
     return (outputs - points).square().mean()
 
