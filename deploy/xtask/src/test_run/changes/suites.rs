@@ -52,6 +52,7 @@ pub(super) const TABLE: &Table<Tests> = &[
     ("coordinator/src/webhooks", &[]),
     ("coordinator/", &[COORDINATOR, FUZZ_TARGETS, Whole(Compat), Whole(Simulation)]),
     ("deny.toml", &[]),
+    ("deploy/examples/python/imagenet", &[CLI, Whole(Python)]),
     ("deploy/examples/", &[CLI, Crate("convoy-common"), FUZZ_TARGETS]),
     ("deploy/helm/", &[Crate("xtask")]),
     ("deploy/kubernetes/", &[Crate("xtask")]),
