@@ -11,6 +11,8 @@ SYSTEM_CALLS = (
 )
 
 OPEN = Patch(versions.PYTHON, REASON, ("builtins", "io"), ("open",))
+# This module keeps its own reference to `open`.
+TAR_OPEN = Patch(versions.PYTHON, REASON, ("tarfile",), ("bltn_open",))
 SYSTEM = Patch(versions.PYTHON, REASON, ("os",), SYSTEM_CALLS)
 # Python 3.10 has its own references to those functions here.
 PATH_ACCESSOR = Patch(

@@ -7,6 +7,7 @@ not do, because other workers may train in the same folder meanwhile.
 
 import atexit
 import contextlib
+import fcntl
 import functools
 import io
 import operator
@@ -110,6 +111,10 @@ def discard_until_exit(scratch: Path) -> None:
     atexit.register(uncover)
 
 
+def cover_this_fork() -> None:
+    Files.pid = os.getpid()
+
+
 def uncover() -> None:
     """Makes all further writes real."""
     Files.until_exit.close()
@@ -183,7 +188,8 @@ def install_patches() -> None:
     Files.other_threads = frozenset(thread.ident for thread in threads) - {threading.get_ident()}
     for patch in (patches.SYSTEM, patches.TORCH_WRITER, patches.SAFETENSORS):
         Files.patches.enter_context(patch.wrap(functools.partial(Wrapper, redirect)))
-    Files.patches.enter_context(patches.OPEN.wrap(functools.partial(Wrapper, open_file)))
+    for patch in (patches.OPEN, patches.TAR_OPEN):
+        Files.patches.enter_context(patch.wrap(functools.partial(Wrapper, open_file)))
     Files.patches.enter_context(patches.TOKENIZER.wrap(saving_tokenizer))
     Files.patches.enter_context(patches.PATH_ACCESSOR.wrap(function_for_paths))
 
@@ -274,9 +280,22 @@ def translate(path: Any, prepare: Prepare | None) -> Any:
     place = overlay.locate(absolute)
     if place is None:
         return path
-    with replacing(Files.bypass, is_set=True):
+    with replacing(Files.bypass, is_set=True), locking(overlay.scratch):
         translated = prepare(overlay, place)
     return path if translated == absolute else str(translated)
+
+
+@contextlib.contextmanager
+def locking(scratch: Path) -> Iterator[None]:
+    """The processes of an original program share one scratch folder."""
+    descriptor = os.open(scratch, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        # Closing alone would leave the lock to a fork that has inherited the descriptor.
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        os.close(descriptor)
 
 
 def open_file(

@@ -23,7 +23,8 @@ class Overlay:
     def __init__(self, roots: list[Path], scratch: Path) -> None:
         """`scratch` may have the changes of an earlier process."""
         self.scratch = scratch
-        self.temporary = Path(tempfile.gettempdir())
+        exempt = (tempfile.gettempdir(), os.path.expanduser("~/.cache"), "/dev", "/proc", "/sys")
+        self.exempt = [Path(folder) for folder in exempt]
         scratch.mkdir(parents=True, exist_ok=True)
         # The mirror of each root. Of nested roots, the outer one comes first and is used.
         self.mirrors: dict[Path, Path] = {}
@@ -36,16 +37,16 @@ class Overlay:
 
     def locate(self, path: Path) -> Path | None:
         """The place of an absolute path in the scratch folder, or None if it is used directly."""
-        if path.is_relative_to(self.scratch):
+        if is_within(path, self.scratch):
             return path
         for root, mirror in self.mirrors.items():
-            if path.is_relative_to(root) and not self.is_exempt(path, root):
+            if is_within(path, root) and not self.is_exempt(path, root):
                 return mirror / path.relative_to(root)
         return None
 
     def is_exempt(self, path: Path, root: Path) -> bool:
         """Compilers run other programs on the files in caches and temporary folders."""
-        if self.temporary.is_relative_to(root) and path.is_relative_to(self.temporary):
+        if any(is_within(folder, root) and is_within(path, folder) for folder in self.exempt):
             return True
         top = "".join(path.relative_to(root).parts[:1])
         return "cache" in top or top == ".triton"
@@ -92,6 +93,11 @@ class Overlay:
     def publish_new_entries(self) -> None:
         for root, mirror in self.mirrors.items():
             publish(mirror, root)
+
+
+def is_within(path: Path, folder: Path) -> bool:
+    """Like `Path.is_relative_to`, which is ten times slower than a file's `stat`."""
+    return path.parts[: len(folder.parts)] == folder.parts
 
 
 def is_expanded(place: Path) -> bool:
