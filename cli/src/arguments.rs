@@ -68,7 +68,7 @@ pub(crate) use queue::{
     SchedulingFlags, UsageArguments, UsageGrouping,
 };
 pub(crate) use removal::{PruneArguments, RemovalOptions, RmArguments};
-pub(crate) use replay::{ReplayArguments, VerifyArguments};
+pub(crate) use replay::{ReplayArguments, VerifyArguments, VerifyPortArguments};
 pub(crate) use runs::{ForkArguments, RunArguments, RunsArguments};
 pub(crate) use samples::SamplesArguments;
 pub(crate) use sweep::SweepArguments;
@@ -185,6 +185,8 @@ pub(crate) enum Command {
     Replay(ReplayArguments),
     /// Retrain between checkpoints, and check that the weights are bit-identical.
     Verify(VerifyArguments),
+    /// Check that a ported script trains like its original.
+    VerifyPort(VerifyPortArguments),
     /// List the training samples that are most likely mislabelled.
     Samples(SamplesArguments),
     /// Move all workers off a node, and stop scheduling on it.

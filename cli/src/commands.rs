@@ -58,6 +58,7 @@ mod track;
 mod usage;
 mod users;
 mod verify;
+mod verify_port;
 
 use std::process::ExitCode;
 
@@ -92,6 +93,7 @@ pub(crate) fn dispatch(command: &mut Command) -> anyhow::Result<ExitCode> {
         Command::Audit(arguments) => audit::audit(arguments),
         Command::Replay(arguments) => replay::replay(arguments),
         Command::Verify(arguments) => verify::verify(arguments),
+        Command::VerifyPort(arguments) => verify_port::verify_port(arguments),
         Command::Samples(arguments) => samples::samples(arguments),
         Command::Metrics(arguments) => metrics::metrics(arguments),
         Command::Track(arguments) => track::track(arguments),

@@ -161,7 +161,7 @@ fn script_name(spec: &JobSpec) -> String {
     name.unwrap_or_default().display().to_string()
 }
 
-fn write_spec(path: &Path, spec: &JobSpec) -> anyhow::Result<()> {
+pub(crate) fn write_spec(path: &Path, spec: &JobSpec) -> anyhow::Result<()> {
     let json = spec.to_json()?;
     // The spec may have secrets in `[env]`.
     convoy_files::replace_private(path, |file| file.write_all(json.as_bytes()))?;

@@ -15,6 +15,7 @@ mod lost_time;
 mod output_files;
 mod pins;
 mod pipelines;
+mod ports;
 mod ranks;
 mod reports;
 mod rules;

@@ -11,7 +11,7 @@ const FOLDER: &str = "worker/python/convoy_worker/";
 const PREFIX: &str = "convoy_worker.";
 
 /// The packages and top-level modules, from the bottom up.
-const LAYERS: [&str; 15] = [
+const LAYERS: [&str; 16] = [
     "process",
     "patches",
     "tensors",
@@ -26,6 +26,7 @@ const LAYERS: [&str; 15] = [
     "ranks",
     "frameworks",
     "finishing",
+    "comparison",
     "interface",
 ];
 

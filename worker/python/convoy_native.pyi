@@ -122,6 +122,9 @@ def to_bytes(tensor: Tensor) -> bytes: ...
 def encode_png(pixels: Tensor, width: int, height: int) -> bytes:
     """`pixels` has the red, green and blue bytes of each pixel, row by row."""
 
+def install_package() -> None:
+    """Makes `convoy_worker` importable in a process that is no worker."""
+
 def wait_until_worker() -> None:
     """Blocks while this process is a standby."""
 

@@ -17,7 +17,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Monitoring", &["ps", "runs", "describe", "logs", "events", "metrics", "top", "dashboard", "track"]),
     ("Job control", &["pause", "resume", "cancel", "scale", "priority", "rm", "prune"]),
     ("Trained model", &["finish", "fetch", "predict", "evaluate", "export", "checkpoint"]),
-    ("Debugging", &["stack", "profile", "replay", "samples", "verify", "audit"]),
+    ("Debugging", &["stack", "profile", "replay", "samples", "verify", "verify-port", "audit"]),
     ("Cluster", &["cluster", "join", "nodes", "drain", "forget", "kubernetes"]),
     ("User", &["login", "user", "token", "quota", "limit", "usage"]),
     ("Testing", &["chaos", "bench"]),

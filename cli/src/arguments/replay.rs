@@ -1,5 +1,6 @@
-//! Arguments of `convoy replay` and `convoy verify`.
+//! Arguments of `convoy replay`, `convoy verify` and `convoy verify-port`.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -9,6 +10,7 @@ use convoy_common::ids::JobId;
 use super::OutputFormat;
 use crate::job_locator::JobLocator;
 use crate::replay_worker::ReplayFlags;
+use crate::spec_source::SpecSource;
 
 #[derive(Debug, Args)]
 pub(crate) struct ReplayArguments {
@@ -67,4 +69,19 @@ pub(crate) struct VerifyArguments {
     pub(crate) worker: ReplayFlags,
     #[command(flatten)]
     pub(crate) locator: JobLocator,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VerifyPortArguments {
+    #[command(flatten)]
+    pub(crate) spec: SpecSource,
+    /// Compute the port on a GPU.
+    #[arg(long)]
+    pub(crate) gpus: bool,
+    /// The Python for the port; by default CONVOY_PYTHON, or else the active one.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) python: Option<PathBuf>,
+    /// The command that trains with the original, such as `python train.py --lr 0.1`.
+    #[arg(last = true, required = true, value_name = "ORIGINAL")]
+    pub(crate) original: Vec<OsString>,
 }

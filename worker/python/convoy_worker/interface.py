@@ -3,6 +3,7 @@ Rust calls. This module imports torch, so it is loaded after `require_torch`.
 """
 
 import json
+from typing import TYPE_CHECKING
 
 from convoy_worker import finishing
 from convoy_worker.data.datasets import BatchSource
@@ -16,6 +17,9 @@ from convoy_worker.loss.runner import LossRunner
 from convoy_worker.ranks.checks import RankChecks
 from convoy_worker.ranks.runner import RankRunner
 from convoy_worker.state.handover import Handover
+
+if TYPE_CHECKING:
+    from convoy_worker.comparison.run import Comparison
 
 
 def import_script(
@@ -65,6 +69,18 @@ def finish_script(spec_json: str, result_json: str, on_gpu: bool) -> int:
 def create_checks(runner: LossRunner | RankRunner) -> Checks:
     """Call this after `Runner.build`."""
     return RankChecks(runner) if isinstance(runner, RankRunner) else LossChecks(runner)
+
+
+def create_comparison(
+    spec_json: str, on_gpu: bool, data_shards: int, plans_all_draws: bool, folder: str
+) -> "Comparison":
+    """Imports a ported script, to compare it with the original that was recorded in `folder`."""
+    # Workers never need this package, so their start doesn't pay for it.
+    from convoy_worker.comparison.run import Comparison
+
+    spec = json.loads(spec_json)
+    spec["training"]["plans_all_draws"] = plans_all_draws
+    return Comparison(spec, on_gpu, data_shards, folder)
 
 
 def create_handover(runner: LossRunner | RankRunner) -> Handover:

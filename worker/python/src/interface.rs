@@ -88,13 +88,18 @@ pub(crate) fn python_names() -> Vec<(&'static str, &'static str, Option<&'static
     Vec::from_iter(names.map(|name| (name.owner, name.name, name.parameters)))
 }
 
-/// Makes the package and `native` importable, and prepares the process.
+/// Makes the package and `native` importable.
+#[pyfunction(pass_module)]
 pub(crate) fn install_package(native: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = native.py();
     let code = CString::new(include_str!("../importer.py"))?;
     let importer = PyModule::from_code(py, &code, c"<convoy_worker>", c"convoy_importer")?;
     let sources = BTreeMap::from_iter(SOURCES.iter().copied());
     importer.call_method1("install", (native, sources))?;
+    Ok(())
+}
+
+pub(crate) fn prepare_process(py: Python<'_>) -> PyResult<()> {
     PREPARE.import(py)?.call0().map(drop)
 }
 

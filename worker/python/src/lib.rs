@@ -43,6 +43,7 @@ mod teardown;
 mod tensor;
 mod terminate;
 mod trial;
+mod verify_port;
 mod watchdog;
 
 use std::ffi::OsString;
@@ -63,6 +64,7 @@ use crate::interface::calls;
 use crate::load::ScriptLoader;
 use crate::standby::StandbyArguments;
 use crate::trial::TrialArguments;
+use crate::verify_port::VerifyPortArguments;
 
 /// How long the process may take to exit. A script's exit handlers may need time to upload logs.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -87,11 +89,14 @@ enum Command {
     Finish(FinishArguments),
     /// Prepare to become a worker.
     StandBy(StandbyArguments),
+    /// Compare a ported script with its recorded original.
+    VerifyPort(VerifyPortArguments),
 }
 
 #[pymodule(gil_used = true)]
 fn convoy_native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(run_worker, module)?)?;
+    module.add_function(wrap_pyfunction!(interface::install_package, module)?)?;
     native::register(module)
 }
 
@@ -103,6 +108,7 @@ fn run_worker(module: &Bound<'_, PyModule>) -> PyResult<()> {
     // `argv` is `-c`, this library's path, then the flags. Clap takes the path as the program name.
     let arguments = Arguments::parse_from(words.into_iter().skip(1));
     interface::install_package(module)?;
+    interface::prepare_process(py)?;
     let code = py.detach(|| run_and_report(arguments));
     interface::exit(py, code)
 }
@@ -111,7 +117,10 @@ fn run_worker(module: &Bound<'_, PyModule>) -> PyResult<()> {
 fn run_and_report(arguments: Arguments) -> u8 {
     let trial = match &arguments.command {
         Some(Command::Check(trial)) => Some(trial.clone()),
-        Some(Command::Replay(_) | Command::Finish(_) | Command::StandBy(_)) | None => None,
+        Some(
+            Command::Replay(_) | Command::Finish(_) | Command::StandBy(_) | Command::VerifyPort(_),
+        )
+        | None => None,
     };
     let mut exit_code = 0;
     let result = convoy_runtime::catch_failure(|| {
@@ -134,6 +143,7 @@ fn run(arguments: Arguments) -> anyhow::Result<u8> {
         Some(Command::Replay(replay)) => replay.parent_pid,
         Some(Command::Finish(finish)) => finish.parent_pid,
         Some(Command::StandBy(standby)) => standby.parent_pid,
+        Some(Command::VerifyPort(verify)) => verify.parent_pid,
         None => arguments.worker.parent_pid,
     };
     if let Some(parent) = parent {
@@ -142,6 +152,7 @@ fn run(arguments: Arguments) -> anyhow::Result<u8> {
     match arguments.command {
         Some(Command::Check(trial)) => trial::run(&trial)?,
         Some(Command::Finish(finish)) => return finish::run(&finish),
+        Some(Command::VerifyPort(verify)) => return verify_port::run(&verify),
         Some(Command::Replay(replay)) => {
             // Replay already runs on the main thread, so the channel to that thread is unused.
             let (on_gpu, main_thread) = (replay.gpu, mpsc::channel().0);

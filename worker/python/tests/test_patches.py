@@ -8,11 +8,12 @@ import types
 
 import pytest
 from convoy_worker import patches
-from convoy_worker.patches import files, finishing, hugging_face, takeover
+from convoy_worker.patches import comparison, files, finishing, hugging_face, takeover
 from convoy_worker.process.errors import NodeError
 from support.package import sources
 
 DECLARED = vars(patches) | vars(takeover) | vars(finishing) | vars(hugging_face) | vars(files)
+DECLARED |= vars(comparison)
 PATCHES = [value for value in DECLARED.values() if isinstance(value, patches.Patch)]
 LIBRARY_NAMES = ("torch", "nn", "dist", "data", "transformers", "machinery", "os")
 # Assignments to these set documented options.

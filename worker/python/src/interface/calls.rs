@@ -44,6 +44,8 @@ handles! {
     /// One data shard that is computed again for diagnosis.
     Inspection,
     Profiler,
+    /// The port's side of `convoy verify-port`.
+    Comparison,
     /// The check of `convoy new` and `convoy validate`.
     Trial,
 }
@@ -81,6 +83,13 @@ functions! {
         ) -> Runner;
         fn finish_script(spec_json: String, result_json: String, on_gpu: bool) -> i64;
         fn create_checks(runner: &Runner) -> Checks;
+        fn create_comparison(
+            spec_json: String,
+            on_gpu: bool,
+            data_shards: u32,
+            plans_all_draws: bool,
+            folder: &OsStr,
+        ) -> Comparison;
         fn create_handover(runner: &Runner) -> Handover;
         fn create_trial(checks: &Checks) -> Trial;
         fn start_profiler(
@@ -261,6 +270,11 @@ methods! {
         fn plan_memory(source: BatchSource) -> Option<NonZeroU32>;
         fn check_ranks(step: u64, sources: [BatchSource; 2]);
         fn compare_own_ranks();
+    }
+
+    impl Comparison as "comparison.run.Comparison" {
+        fn runner() -> Runner;
+        fn run() -> bool;
     }
 
     impl Handover as "state.handover.Handover" {
