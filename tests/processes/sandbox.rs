@@ -1,6 +1,7 @@
 //! Tests of the sandbox of members' jobs. One pair of jobs serves the whole table of what a script
 //! may do: an admin's, which may do everything, and beside it the same script as a member's.
 
+mod standbys;
 mod uploads;
 
 use std::sync::OnceLock;
