@@ -120,11 +120,13 @@ class Instruments(ABC):
         module, *arguments = call.args
         calls = self.calls[self.rank()]
         calls[id(module)] += 1
-        first_input = first_tensor([arguments, call.keywords])
+        is_first = self.rank() == 0 and not self.first_call and torch.is_grad_enabled()
+        # The model may change its input in place.
+        first_input = first_tensor([arguments, call.keywords]) if is_first else None
         with self.seeder.keeping_generators():
             self.seeder.seed("model", self.indexes.get(self.rank()), calls[id(module)])
             output = call()
-        if self.rank() == 0 and not self.first_call and torch.is_grad_enabled():
+        if is_first:
             self.first_call = Call(first_input, first_tensor(output))
         return output
 
