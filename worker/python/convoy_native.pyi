@@ -123,7 +123,7 @@ def encode_png(pixels: Tensor, width: int, height: int) -> bytes:
     """`pixels` has the red, green and blue bytes of each pixel, row by row."""
 
 def install_package() -> None:
-    """Makes `convoy_worker` importable in a process that is no worker."""
+    """Makes `convoy_worker` importable in a process other than a worker."""
 
 def wait_until_worker() -> None:
     """Blocks while this process is a standby."""

@@ -3,7 +3,7 @@
 // When a job is submitted, Convoy pins its code folder: it takes a snapshot of the files. This
 // library redirects reads of such a file from its original path to the pinned copy, so that later
 // edits don't affect the job. Writes, and all other files, are left alone, but writes can be logged.
-// A standby may make none.
+// A standby may not write at all.
 //
 // The wrappers get their symbol names from asm labels instead of being declared under those names,
 // because the declarations in glibc's headers differ between versions.
@@ -294,7 +294,7 @@ WRAP(int, flock, (int file, int operation), stop_before("locking a file", NULL);
 WRAP(int, connect, (int socket, const sa_family_t *address, socklen_t length),
     if (address && *address != AF_UNIX) stop_before("using the network", NULL);
     return next(socket, address, length);)
-// The port follows the family. Port 0, which Gloo and urllib3 bind, is taken from nobody.
+// `address[1]` is the port. Binding port 0, as Gloo and urllib3 do, takes an unused one.
 WRAP(int, bind, (int socket, const sa_family_t *address, socklen_t length),
     if (address && *address != AF_UNIX && address[1]) stop_before("using the network", NULL);
     return next(socket, address, length);)

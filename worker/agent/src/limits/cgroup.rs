@@ -89,7 +89,7 @@ impl Cgroups {
 
     /// Creates a cgroup for a standby, or for installing a job's packages. Each gets a new name,
     /// since the previous one may still be being removed in the background.
-    pub(crate) fn create_unnamed(&self, limits: WorkerLimits) -> Result<WorkerCgroup, FileError> {
+    pub(crate) fn create_unique(&self, limits: WorkerLimits) -> Result<WorkerCgroup, FileError> {
         self.create_limited(&format!("{WORKER_PREFIX}{:x}", random_u64()), limits)
     }
 

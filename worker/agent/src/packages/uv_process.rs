@@ -72,7 +72,7 @@ impl UvRunner<'_> {
         let disks = run_on_thread(move || DiskMonitor::new(&outputs)).await;
         let cgroups = context.limits.cgroups.as_ref();
         let cgroup = cgroups
-            .map(|cgroups| cgroups.create_unnamed(limits))
+            .map(|cgroups| cgroups.create_unique(limits))
             .transpose()?;
 
         let (sender, mut exited) = oneshot::channel();

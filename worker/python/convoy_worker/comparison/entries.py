@@ -24,7 +24,7 @@ WRAPPER_ATTRIBUTES = ("module", "_orig_mod")
 MAX_STANDARD_ERRORS = 6
 # Fewer values say little about their distribution.
 MIN_RANDOM_VALUES = 16
-# Of BatchNorm and spectral normalisation. These buffers change in the forward pass.
+# The buffers that BatchNorm and spectral normalisation change in the forward pass.
 STATISTICS = re.compile(r"running_mean|running_var|.*_[uv]")
 
 
@@ -139,7 +139,7 @@ def compare_starts(original: list[NamedTensor], pairs: dict[int, Tensor]) -> Fin
         if entry.value.isfinite().all() and (text := compare(entry, value)):
             hint = "initialise the model as the original does, or load the same pretrained weights"
             return different("start", text, hint)
-    return same("start", "the initial weights have the same means and deviations")
+    return same("start", "the initial weights have the same means and standard deviations")
 
 
 def contrast_constants(entry: NamedTensor, value: Tensor) -> str | None:
@@ -167,7 +167,7 @@ def contrast_random(entry: NamedTensor, value: Tensor) -> str | None:
 
 
 def copied_only(original: list[NamedTensor], rounds: list[Round]) -> str | None:
-    """The name of a copy of a weight that changes in the rounds, but never to an average."""
+    """The name of an EMA tensor that only copies a weight in these rounds, as in a warm-up."""
 
     def fingerprint(tensor: Tensor) -> tuple[torch.Size, float]:
         return tensor.shape, float(tensor.double().sum())

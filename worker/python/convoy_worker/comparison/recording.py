@@ -11,7 +11,7 @@ from torch import Tensor
 RATES_FILE = "rates.jsonl"
 # Exists if the original was ended before its loop was complete.
 STOPPED_FILE = "stopped"
-# `convoy verify-port` writes the original's last error there if that has failed.
+# `convoy verify-port` writes the original's error there if it fails in the dry run.
 FAILURE_FILE = "failure"
 
 
@@ -81,7 +81,7 @@ class LoaderSummary(NamedTuple):
 
 @dataclass
 class Recording:
-    """Of one process."""
+    """What one process of the original has recorded."""
 
     world_size: int
     loader: LoaderSummary

@@ -101,9 +101,11 @@ class Comparison:
         text = f"losses, optimizers' settings, gradients, weights and buffers in {port.step} steps"
         yield difference or same("steps", text)
         if name := entries.copied_only(original.entries, original.rounds):
-            yield unknown("average", f"its decay, since these steps only copy weights to {name}")
+            yield unknown(
+                "average", f"the EMA's decay, since these steps only copy weights to {name}"
+            )
         if port.batches_per_step > 1 and port.statistics:
-            yield unknown("statistics", "BatchNorm's, since the original accumulates batches")
+            yield unknown("statistics", "BatchNorm's running statistics, with accumulation")
         yield from self.compare_schedules()
 
     def compare_schedules(self) -> Iterator[Finding]:

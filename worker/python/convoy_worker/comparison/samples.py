@@ -18,7 +18,7 @@ from convoy_worker.script.seeding import Seeder
 
 # Enough for the test below, and loaded in about a second.
 EXAMINED_SAMPLES = 64
-# A longer first dimension is no list of colours.
+# A longer first dimension is not taken for colour channels.
 MAX_CHANNELS = 4
 # A paired t-test, which equal distributions fail once in 200,000 times.
 MAX_STANDARD_ERRORS = 5
@@ -68,7 +68,7 @@ def measure(array: Tensor, again: Tensor) -> Iterator[tuple[str, float]]:
     if not values.numel():
         return
     yield "mean", float(values.mean())
-    yield "deviation", float(values.std(correction=0))
+    yield "standard deviation", float(values.std(correction=0))
     if values.ndim == 3 and len(values) <= MAX_CHANNELS:
         for channel, plane in enumerate(values):
             yield f"mean in channel {channel}", float(plane.mean())

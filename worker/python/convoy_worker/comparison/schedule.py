@@ -48,7 +48,7 @@ def compare_batch(
         return different("batch", text, f"set training.data_shards = {parts}")
     if parts != data_shards:
         text = (
-            f"{global_batch} samples, but a loss that is no plain mean differs unless "
+            f"{global_batch} samples, but a loss other than a mean differs unless "
             f"training.data_shards = {parts}"
         )
         return unknown("batch", text)

@@ -84,7 +84,7 @@ impl StandbyPlan {
         };
         let prepared = prepare(context, assignment, &resources, program)?;
         let cgroups = context.limits.cgroups.as_ref();
-        let cgroup = cgroups.map(|cgroups| cgroups.create_unnamed(prepared.limits));
+        let cgroup = cgroups.map(|cgroups| cgroups.create_unique(prepared.limits));
         let mut running = spawn(context, prepared, resources, cgroup.transpose()?, log)?;
         let launcher = running.child.pid();
         set_oom_score(launcher, FIRST_OOM_VICTIM);
