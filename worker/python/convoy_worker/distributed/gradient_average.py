@@ -320,6 +320,7 @@ def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
             # unused values, so remove their marks.
             for optimizer in rank.updated:
                 unmark_cleared(optimizer)
+            rank.clearing_check.review()
             losses = [loss for loss in tree_leaves(tensors) if isinstance(loss, Tensor)]
             for loss in losses:
                 distort(loss)
@@ -333,3 +334,4 @@ def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
             rank.backward_depth -= 1
         if is_outermost:
             finish_averages(rank)
+            rank.clearing_check.watch()

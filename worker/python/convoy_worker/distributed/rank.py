@@ -18,6 +18,7 @@ import torch
 from torch import Tensor
 
 from convoy_worker.distributed.buckets import Bucket
+from convoy_worker.distributed.clearing_check import ClearingCheck
 from convoy_worker.distributed.rank_globals import RankGlobals
 from convoy_worker.process.warning_log import Warn
 from convoy_worker.script.refusals import Refuse, refuse_nothing
@@ -98,6 +99,7 @@ class Rank:
         self.library_parts: list[LibraryPart] = []
         # The name of the collective of objects that is running, such as "gather_object".
         self.object_collective: str | None = None
+        self.clearing_check = ClearingCheck()
         # The remaining attributes are for one step.
         # `Lockstep.run` sets this while the worker's ranks run together.
         self.lockstep: Lockstep | None = None
@@ -138,6 +140,7 @@ class Rank:
     def begin_step(self, ends_pass: bool) -> None:
         self.updated = []
         self.ends_pass = ends_pass
+        self.clearing_check.watch()
 
     def note_learning_rate(self, optimizer: Any) -> None:
         if self.learning_rate is None:

@@ -15,7 +15,7 @@ from convoy_worker.ranks.trainer_loop import TrainerLoopRunner
 
 
 def install(runner: TrainerLoopRunner) -> None:
-    def before_update(optimizer: Any, *_: Any) -> None:
+    def before_update(optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
         rank = Rank.current
         rank.note_learning_rate(optimizer)
         # Moments before an optimizer's first update in a step come from an earlier step.
@@ -28,6 +28,16 @@ def install(runner: TrainerLoopRunner) -> None:
                 "in checkpoints",
                 "add it to the dict that setup() returns",
             )
+        # A closure clears the gradients only after this hook. The first argument is the optimizer.
+        has_closure = any(map(callable, [*arguments[1:], *options.values()]))
+        if rank.clearing_check.lacks_dropped_gradients(optimizer) and not has_closure:
+            line = calling_line(runner.script.path)
+            runner.script.refuse_unless_accepted(
+                "uncleared_gradients",
+                f"the {type(optimizer).__name__} in {line} would apply the gradients of its "
+                "previous update again, but Convoy clears them after each step",
+                "call the optimizer's zero_grad() between its updates",
+            )
 
     register_optimizer_step_pre_hook(before_update)
     register_optimizer_step_pre_hook(profiler.label_closure)
@@ -36,5 +46,9 @@ def install(runner: TrainerLoopRunner) -> None:
 
 def after_update(optimizer: Any, *_: Any) -> None:
     pending_gradients.mark_as_used(optimizer)
-    if Rank.current.is_in_step and optimizer not in Rank.current.updated:
-        Rank.current.updated.append(optimizer)
+    rank = Rank.current
+    if rank.is_in_step and optimizer not in rank.updated:
+        rank.updated.append(optimizer)
+    # The check can't follow a hook that updates and clears during the backward pass.
+    if rank.is_in_step and rank.backward_depth == 0:
+        rank.clearing_check.begin(optimizer)

@@ -354,6 +354,7 @@ class RankRunner(TrainerLoopRunner):
         rank = local.rank
         rank.trace = None
         Rank.world.globals.require_same_objects(rank.globals, local.state.root)
+        rank.clearing_check.review()
         has_pending = pending_gradients.drop_all_but_pending(
             local.state.named_parameters(), local.state.optimized_parameters()
         )

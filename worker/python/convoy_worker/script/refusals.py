@@ -26,6 +26,7 @@ LATE_FEATURES = (
     "sampler_seed",
     "should_epoch_stop",
     "tracker_uploads",
+    "uncleared_gradients",
     "unsaved_attributes",
     "unsaved_optimizer",
 )
