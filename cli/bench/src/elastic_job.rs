@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use convoy_cli::audit::audit_job;
 use convoy_client::JobsClient;
 use convoy_common::ids::JobId;
@@ -20,7 +20,6 @@ use convoy_testbed::small_job::{SmallJob, SyntheticDataset};
 use convoy_testbed::steps::{StepFormat, StepReader};
 use serde_json::{Value, json};
 
-use crate::processes::children;
 use crate::python::Python;
 use crate::timeline::Timeline;
 use crate::training_group::TrainingGroup;
@@ -36,8 +35,6 @@ const SIDE_PX: u32 = 28;
 pub(super) const EPOCHS: u32 = 100_000;
 /// How long an agent may take to replace a killed worker.
 const WORKER_RESTART_TIMEOUT: Duration = Duration::from_secs(60);
-/// A worker's process name in `/proc`, unless the job trains a Python script.
-const WORKER_NAME: &str = "convoy-worker";
 
 /// Writes the synthetic dataset that all jobs of a benchmark share.
 pub(super) fn write_dataset(folder: &Path) -> anyhow::Result<SyntheticDataset> {
@@ -82,7 +79,6 @@ pub(super) struct ElasticJob {
     jobs: JobsClient,
     job: JobId,
     steps: StepReader,
-    worker_name: String,
 }
 
 impl ElasticJob {
@@ -138,7 +134,6 @@ impl ElasticJob {
             jobs,
             job,
             steps: StepReader::new(logs, StepFormat::Log),
-            worker_name: python.map_or_else(|| WORKER_NAME.to_owned(), Python::process_name),
         })
     }
 
@@ -155,11 +150,7 @@ impl ElasticJob {
             .iter()
             .find(|worker| worker.gone.is_none() && worker.shards.contains(&shard));
         let owner = owner.with_context(|| format!("no live worker owns data shard {shard}"))?;
-        let index = (0..self.agents.len()).find(|index| node_name(*index) == owner.node_id);
-        self.worker_pid(
-            index.context("a worker is running on a node that this benchmark did not start")?,
-        )
-        .await
+        Ok(owner.pid)
     }
 
     /// Waits for the job to end, and returns the SHA-256 of its weights.
@@ -186,19 +177,15 @@ impl ElasticJob {
         Ok(last.weights_sha256)
     }
 
-    /// Waits until agent `index` has exactly one worker, and returns that worker's PID.
+    /// Waits until agent `index` has a worker, and returns its PID. The agent's processes would not
+    /// tell, since one of them may be a standby.
     pub(super) async fn worker_pid(&self, index: usize) -> anyhow::Result<u32> {
-        let Some(agent) = self.agents.get(index) else {
-            bail!(
-                "agent {index} does not exist; the benchmark has {} agents",
-                self.agents.len()
-            );
-        };
+        let node = node_name(index);
         let goal = "an agent to start its worker";
         eventually(goal, WORKER_RESTART_TIMEOUT, async || {
-            // An exiting worker and its replacement may briefly coexist.
-            let workers = children(agent.pid(), &self.worker_name)?;
-            Ok((workers.len() == 1).then(|| workers[0]))
+            let mut workers = self.view().await?.workers.into_iter();
+            let worker = workers.find(|worker| worker.node_id == node && worker.gone.is_none());
+            Ok(worker.map(|worker| worker.pid).filter(|pid| *pid > 0))
         })
         .await
     }
