@@ -12,7 +12,7 @@ use std::time::Instant;
 use convoy_common::digest::StateDigest;
 use convoy_common::goodput::Activity;
 use convoy_common::hangs::Work;
-use convoy_common::ids::{Attempt, EpochIndex, Generation, Phase, Position, ShardIndex, WorkerRef};
+use convoy_common::ids::{Attempt, EpochIndex, Phase, Position, ShardIndex, WorkerRef};
 use convoy_engine::{Comparison, EngineError, StepRequest};
 use convoy_membership::{Agenda, DueCheckpoint, Input, WorkerTask, all_ready_to_switch};
 use convoy_step::activity;
@@ -266,11 +266,7 @@ impl Training {
             step = position.step.0,
             "step completed"
         );
-        // A member that is alone needs no vote, so it also follows a switch that was armed during
-        // this step.
-        let world = group.ring.world();
-        let is_ready_alone = world == 1 && self.builder.armed_generation() > Generation(0);
-        if is_ready_alone || all_ready_to_switch(armed, report.next_generation_sum, world) {
+        if all_ready_to_switch(armed, report.next_generation_sum, group.ring.world()) {
             self.decide_to_switch();
         }
         self.record_step(epoch, request.tag, report, group, sender)?;
