@@ -17,6 +17,19 @@ const HIDDEN: &str = "(hidden)";
 pub const MASK: &str = "(masked)";
 /// Name suffixes that mark a variable as secret, as in `HF_TOKEN` or `PGPASSWORD`.
 const SECRET_SUFFIXES: [&str; 4] = ["TOKEN", "KEY", "SECRET", "PASSWORD"];
+/// These mark a credential only as the whole last word of a name: `DB_PASS`, but not `BYPASS`.
+const CREDENTIAL_LAST_WORDS: [&str; 9] = [
+    "AUTH",
+    "CREDENTIAL",
+    "CREDENTIALS",
+    "DSN",
+    "PASS",
+    "PASSPHRASE",
+    "PASSWD",
+    "PWD",
+    "WEBHOOK",
+];
+const WORD_SEPARATORS: [char; 3] = ['-', '_', '.'];
 /// Separates several paths or URLs in one value of a spec, as in WebDataset.
 pub(crate) const LIST_SEPARATOR: &str = "::";
 
@@ -54,13 +67,24 @@ pub fn redacted_spec(json: &str) -> Option<String> {
     redact_addresses(&mut sanitized);
     let variables = sanitized.get_mut("env").and_then(Value::as_object_mut);
     for (name, value) in variables.into_iter().flatten() {
-        let name = name.to_uppercase();
-        if SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
+        if strip_secret_ending(&name.to_uppercase()).is_some() {
             *value = HIDDEN.into();
         }
     }
     arguments::hide(&mut sanitized, HIDDEN);
     (sanitized != original).then(|| sanitized.to_string())
+}
+
+/// If the upper-case `name` ends like that of a secret, returns what precedes that ending.
+fn strip_secret_ending(name: &str) -> Option<&str> {
+    let mut suffixes = SECRET_SUFFIXES.iter();
+    let stem = suffixes.find_map(|suffix| name.strip_suffix(suffix));
+    stem.or_else(|| strip_credential_word(name))
+}
+
+fn strip_credential_word(name: &str) -> Option<&str> {
+    let (stem, last_word) = name.rsplit_once(WORD_SEPARATORS).unwrap_or(("", name));
+    CREDENTIAL_LAST_WORDS.contains(&last_word).then_some(stem)
 }
 
 /// A spec's JSON for a bucket, from which the job can continue: all URLs are [`redacted`], and

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{MASK, SECRET_SUFFIXES, has_known_token};
+use super::{MASK, WORD_SEPARATORS, has_known_token, strip_credential_word, strip_secret_ending};
 
 /// The keys of a spec that hold command lines, as JSON pointers.
 const COMMAND_LINES: [&str; 3] = [
@@ -11,9 +11,11 @@ const COMMAND_LINES: [&str; 3] = [
     "/python/arguments",
 ];
 
-/// After one of these words, `token` and `key` mean a word of a vocabulary or a field of a sample.
-const ORDINARY_WORDS: &str = "BOS CAPTION CLASS CLS EOS IMAGE INPUT LABEL MASK MAX METRIC OUTPUT \
-                              PAD PLACEHOLDER SEP SORT TARGET TEXT UNK";
+/// After one of these words, `token`, `key` and `pass` have their ordinary meanings, such as a word
+/// of a vocabulary or a field of a sample.
+const ORDINARY_WORDS: &str = "BACKWARD BAND BOS CAPTION CLASS CLS EOS FORWARD HIGH IMAGE INPUT \
+                              LABEL LOW MASK MAX METRIC MULTI OUTPUT PAD PER PLACEHOLDER SEP \
+                              SINGLE SORT TARGET TEXT TWO UNK";
 
 /// After one of these words, `token` and `key` mean a credential.
 const CREDENTIAL_WORDS: &str = "ACCESS API AUTH HF HUB PRIVATE SECRET WANDB";
@@ -67,9 +69,8 @@ fn replace(spec: &mut Value, mask: &mut Mask<'_>) {
 /// If `name` ends like a secret, returns the word before that ending, in upper case.
 fn qualifier(name: &str) -> Option<String> {
     let name = name.to_uppercase();
-    let mut suffixes = SECRET_SUFFIXES.iter();
-    let stem = suffixes.find_map(|suffix| name.strip_suffix(suffix))?;
-    let mut words = stem.split(['-', '_', '.']).filter(|word| !word.is_empty());
+    let stem = strip_secret_ending(&name)?;
+    let mut words = stem.split(WORD_SEPARATORS).filter(|word| !word.is_empty());
     Some(words.next_back().unwrap_or_default().to_owned())
 }
 
@@ -85,6 +86,7 @@ fn is_credential_name(name: &str) -> bool {
     let name = name.to_uppercase();
     name.ends_with("SECRET")
         || name.ends_with("PASSWORD")
+        || strip_credential_word(&name).is_some()
         || qualifier(&name).is_some_and(|word| is_among(CREDENTIAL_WORDS, &word))
 }
 
@@ -169,6 +171,11 @@ mod tests {
             ("-c|run --password  a --lr 1", "-c|run --password  * --lr 1"),
             ("--use_token|--secret|a", "--use_token|--secret|*"),
             ("--pad_token|a|label_key=b", "--pad_token|a|label_key=b"),
+            (
+                "--db_pass|a|--auth=b|db.dsn=c",
+                "--db_pass|*|--auth=*|db.dsn=*",
+            ),
+            ("--bypass|a|--low-pass|2", "--bypass|a|--low-pass|2"),
         ] {
             let spec = |line: &str| {
                 let line = Vec::from_iter(line.split('|'));
@@ -181,7 +188,7 @@ mod tests {
 
     #[test]
     fn token_of_a_known_service_is_hidden_under_any_name() {
-        let spec = |value: &str| json!({"python": {"arguments": ["--hf_auth", value], "parameters": {"login": value}}});
+        let spec = |value: &str| json!({"python": {"arguments": ["--hf_login", value], "parameters": {"login": value}}});
         assert_eq!(hidden(spec(&format!("hf_{}", "qW".repeat(17)))), spec("*"));
         assert!(crate::redaction::has_masked_argument(
             &spec(MASK).to_string()
