@@ -146,8 +146,8 @@ assert pathlib.Path('width.txt').read_text() == str(WIDTH)";
 }
 
 #[test]
-#[ignore = "starts PyTorch four times"]
-fn long_resume_names_an_edited_module_and_stops_if_its_results_differ() {
+#[ignore = "starts PyTorch five times"]
+fn long_resume_with_an_edited_module_fails_by_name_until_the_edit_is_undone() {
     let Some(job) = with_outside_modules("") else {
         return;
     };
@@ -158,8 +158,11 @@ fn long_resume_names_an_edited_module_and_stops_if_its_results_differ() {
     let text = job.expect(&resume, 1, &["different results: mylib.py"]);
     assert!(!text.contains("other hardware"), "{text}");
     job.write("outside/mylib.py", "SMOOTHING = 0.0");
+    let original = fs::read_to_string(job.path("outside/late.py")).unwrap();
     job.write("outside/late.py", "SMOOTHING = 0.0  # as before");
-    job.expect(&resume, 0, &["with changed code: late.py"]);
+    job.expect(&resume, 1, &["with edited code: late.py"]);
+    job.write("outside/late.py", &original);
+    job.expect(&resume, 0, &[]);
     assert!(job.bench.summary()["comparable_until_step"].is_null());
 }
 

@@ -15,8 +15,8 @@ use convoy_state_machine::numerics::NumericsClass;
 use super::JobContext;
 
 /// Returns a command that rejects a worker whose code differs from that of the others. If all
-/// agree, the command instead annotates the job with how their code differs from its original code,
-/// or fails a job that has pinned edited code to continue from its bucket.
+/// agree, the command instead fails the job for an edited module, or annotates it with other
+/// differences from its original files.
 pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
     let job = cx.job;
     // `own` is the job's recorded class, which describes its original code.

@@ -51,6 +51,12 @@ fn note(fleet: &Fleet) -> Option<&str> {
     note.map(String::as_str)
 }
 
+fn assert_fails_for_the_edit(fleet: &mut Fleet) {
+    assert_eq!(fleet.job().state(), PhaseName::Failed);
+    let reason = fleet.fixture.reason();
+    assert!(reason.contains("with edited code: mylib.py"), "{reason}");
+}
+
 #[test]
 fn edit_with_other_results_fails_the_job_by_name_and_leaves_no_move_once_undone() {
     let mut fleet = resumed_as(script(2, 2));
@@ -85,13 +91,12 @@ fn other_results_on_the_same_hardware_are_no_move_even_if_no_listed_file_changed
 }
 
 #[test]
-fn edit_with_the_same_results_continues_and_is_named_until_it_is_undone() {
+fn edit_with_the_same_results_fails_the_job_until_it_is_undone() {
     let mut fleet = resumed_as(script(1, 2));
-    assert_eq!(fleet.training_node(), Some("new"));
-    let expected = "the job continues after step 4 with changed code: mylib.py";
-    assert_eq!(note(&fleet), Some(expected));
+    assert_fails_for_the_edit(&mut fleet);
     fleet.lose_node("new");
     resume_on(&mut fleet, "restored", script(1, 1));
+    assert_eq!(fleet.training_node(), Some("restored"));
     assert_eq!(note(&fleet), None);
 }
 
@@ -153,13 +158,12 @@ fn other_kernels_cpus_or_versions_are_a_move() {
 
 #[test]
 fn move_to_other_hardware_does_not_hide_an_edit() {
-    let fleet = resumed_as(with(script(2, 2), |script| script.kernels = 1));
-    assert_eq!(fleet.job().comparable_until(), Some(StepIndex(4)));
-    assert!(note(&fleet).unwrap().ends_with("mylib.py"));
+    let mut fleet = resumed_as(with(script(2, 2), |script| script.kernels = 1));
+    assert_fails_for_the_edit(&mut fleet);
 }
 
 #[test]
-fn new_import_with_the_same_results_continues_without_a_move() {
+fn edit_that_adds_an_import_fails_the_job_without_a_move() {
     for same_hardware in [false, true] {
         let edited = with(script(2, 2), |script| {
             script.versions.insert("tqdm".to_owned(), "4.67".to_owned());
@@ -168,9 +172,8 @@ fn new_import_with_the_same_results_continues_without_a_move() {
         let mut fleet = Fleet::training(script(1, 1), same_hardware);
         fleet.lose_node("old");
         resume_on(&mut fleet, "new", edited);
-        assert_eq!(fleet.training_node(), Some("new"));
+        assert_fails_for_the_edit(&mut fleet);
         assert_eq!(fleet.job().comparable_until(), None);
-        assert!(note(&fleet).unwrap().ends_with("mylib.py"));
     }
 }
 
@@ -208,8 +211,7 @@ fn node_that_was_excluded_for_its_code_is_used_once_no_worker_is_left() {
 #[test]
 fn node_that_was_excluded_for_its_hardware_gets_no_warning_about_its_code() {
     for has_changed_code in [false, true] {
-        // The job has accepted an edit, which a node with another CPU has too.
-        let fleet = resumed_as(script(1, 2));
+        let fleet = resumed_as(script(1, 1));
         let exclusion = Command::ExcludeNode {
             worker: fleet.job().worker_ref(WorkerId(0)).unwrap(),
             reason: "it computes other bits".to_owned(),

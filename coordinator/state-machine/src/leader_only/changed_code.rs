@@ -15,6 +15,10 @@ use convoy_common::units::short_list;
 use crate::job::Job;
 use crate::numerics::NumericsClass;
 
+/// Ends the name of a module from outside the pinned code. Must match `OUTSIDE_SUFFIX` in
+/// `worker/python/convoy_worker/script/sources.py`.
+const OUTSIDE_SUFFIX: &str = " (not pinned)";
+
 /// Names the files that are in both classes but have different contents. Files that only one class
 /// has are ignored, because workers of one job may import different modules, for example when only
 /// the first worker on a node downloads something.
@@ -30,29 +34,45 @@ pub fn changed_files(before: &NumericsClass, now: &NumericsClass) -> Option<Stri
     list_names(&changed(before.script.as_ref()?, now.script.as_ref()?))
 }
 
-/// The error for a job that continues from a bucket with an edited script or module of its own.
-/// Other resumed jobs run their pinned code, whereas this one has pinned its code again. The names
-/// of modules from outside the job's code have a suffix, so they don't count.
+/// The error for a job whose workers have imported an edited module, which may change later steps
+/// even if the canary is the same. That is a module from outside the pinned code, or any module if
+/// the job has pinned its code again to continue from a bucket.
 #[must_use]
 pub fn edited_script_error(job: &Job, now: &NumericsClass) -> Option<Diagnostic> {
     let before = job.numerics.as_ref()?.script.as_ref()?;
     let mut files = edited(before, now.script.as_ref()?);
-    files.retain(|file| file.is_used && file.name.ends_with(".py"));
-    let files = list_names(&files).filter(|_| job.is_untrained_continuation())?;
+    files.retain(|file| file.is_used && file.is_module());
+    let files = list_names(&files)?;
     let id = &job.id;
-    let headline = format!("job {id} can't continue from its bucket with edited code: {files}");
+    let headline = format!("job {id} can't continue with edited code: {files}");
     let error = Diagnostic::error(Code::CHANGED_CODE, headline)
-        .hint("undo the change and rerun the command")
+        .hint(format!("undo the change and {}", way_to_continue(job)))
         .hint(format!(
             "or run `convoy fork {id}` to continue with the new code"
         ));
     Some(error)
 }
 
+fn way_to_continue(job: &Job) -> &'static str {
+    if job.is_untrained_continuation() {
+        "rerun the command"
+    } else if job.members().any(|member| job.is_live(&member.worker)) {
+        "pause and resume the job"
+    } else {
+        "resume the job"
+    }
+}
+
 struct ChangedFile<'a> {
     name: &'a str,
     /// Whether the script uses the file. Only such a file can have changed the canary's result.
     is_used: bool,
+}
+
+impl ChangedFile<'_> {
+    fn is_module(&self) -> bool {
+        self.name.trim_end_matches(OUTSIDE_SUFFIX).ends_with(".py")
+    }
 }
 
 fn edited<'a>(before: &ScriptFingerprint, now: &'a ScriptFingerprint) -> Vec<ChangedFile<'a>> {
@@ -140,13 +160,7 @@ pub fn explain_results(
         return None;
     }
     let id = &job.id;
-    let next = if job.is_untrained_continuation() {
-        "rerun the command"
-    } else if job.members().any(|member| job.is_live(&member.worker)) {
-        "pause and resume the job"
-    } else {
-        "resume the job"
-    };
+    let next = way_to_continue(job);
     let Some(files) = changed_files(before, now) else {
         let builds = differing_builds(before, now)?;
         let headline = format!(
@@ -166,7 +180,7 @@ pub fn explain_results(
         Diagnostic::error(Code::CHANGED_CODE, headline)
     };
     if differs_only_in_imports(before, now) {
-        let hint = format!("to continue with the new code, {next}");
+        let hint = format!("undo the change and {next}");
         return Some(changed("imports different packages").hint(hint));
     }
     let failure = changed("gives different results")
