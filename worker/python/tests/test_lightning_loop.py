@@ -359,7 +359,7 @@ def on_train_batch_end(self, *_):
     self.logger.log_image("inputs", [torch.ones(4, 4)] * 2, caption=["a", "b"])
     writer.add_image("wrong", "no image")
     writer.add_scalar("direct", 3.0, self.global_step)
-    writer.add_histogram("weights", self.head.weight)
+    writer.flush()
     writer.config.update({"a": 1})
     open(f"{self.trainer.log_dir}/note.txt", "w").close()
 Module.on_train_batch_end = on_train_batch_end

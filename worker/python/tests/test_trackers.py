@@ -103,6 +103,7 @@ def customize(options):
             marks=NEEDS_WANDB,
         ),
         pytest.param("import mlflow", "mlflow.log_artifact('train.py')", marks=NEEDS_MLFLOW),
+        ("", "trainer.logger.experiment.add_histogram('weights', torch.ones(2))"),
     ],
 )
 def test_long_upload_is_refused_only_during_a_step(project, lightning, start, upload):

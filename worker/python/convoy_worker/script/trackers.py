@@ -15,7 +15,11 @@ from convoy_worker.process.import_watch import ImportWatch
 # The id and the name of MLflow's run and experiment.
 STAND_IN_NAME = "convoy-worker"
 # The methods of loggers and their runs that store something other than numbers and images.
-UPLOAD_METHODS = patches.MLFLOW_UPLOADS.names
+UPLOAD_METHODS = (
+    *patches.MLFLOW_UPLOADS.names,
+    *("add_audio", "add_embedding", "add_histogram", "add_image_with_boxes", "add_mesh"),
+    *("add_pr_curve", "add_text", "add_video", "log_audio", "log_video"),
+)
 
 
 def ignore(*_arguments: Any, **_options: Any) -> None:
