@@ -17,6 +17,7 @@ import torch
 
 from convoy_worker.distributed.rank import Rank, World
 from convoy_worker.frameworks.job_result import JobResult, warn
+from convoy_worker.frameworks.lightning.options import devices_per_node, node_count
 from convoy_worker.patches import takeover as patches
 from convoy_worker.process import pins
 from convoy_worker.process.errors import Code, ConvoyError, ScriptError
@@ -47,11 +48,7 @@ class Finisher(Interception):
         if self.is_stopped:
             self.stop()
         if call is not self.call:
-            warn(
-                f"{call.line} trains again, in this one process and without Convoy's recovery. "
-                f"The job {self.result.job} was only the script's first training call"
-            )
-            return original(call.trainer, **call.arguments)
+            return self.train_again(call, original)
         try:
             return finish_training(call, original, self.result)
         except Exception as error:
@@ -59,6 +56,29 @@ class Finisher(Interception):
                 raise
             # The script must not catch this, and go on to test or save an untrained model.
             self.stop(error)
+
+    def train_again(self, call: TrainerCall, original: Callable[..., Any]) -> Any:
+        devices = devices_per_node(call) * node_count(call) if call.is_lightning else 1
+        if devices > 1:
+            self.stop(smaller_batch_error(call, devices))
+        warn(
+            f"{call.line} trains again, in this one process and without Convoy's recovery. "
+            f"The job {self.result.job} was only the script's first training call"
+        )
+        output = original(call.trainer, **call.arguments)
+        model = call.trainer.lightning_module if call.is_lightning else call.trainer.model
+        self.result.save_returned_weights(model)
+        return output
+
+
+def smaller_batch_error(call: TrainerCall, devices: int) -> ScriptError:
+    return ScriptError(
+        f"{call.line} trains again with {devices} devices, but only a script's first training call "
+        "can have several",
+        cause=f"on one device, each step would have 1/{devices} of the samples",
+        hint=f"give that Trainer devices=1, and multiply its accumulate_grad_batches by {devices}",
+        code=Code.CHANGED_TRAINING,
+    )
 
 
 def finish_training(call: TrainerCall, original: Callable[..., Any], result: JobResult) -> Any:

@@ -263,6 +263,15 @@ def test_long_second_stage_trains_in_one_process_with_a_warning(project):
     job = Job(project, script(after_fit="pl.Trainer(max_epochs=1, logger=False).fit(model, data)"))
     assert_contains(job.train().finish(), "warning: train.py:", "trains again, in this one process")
     assert "checkpoints/epoch=0-step=4.ckpt" in files_in("rest")
+    last = torch.load("rest/checkpoints/epoch=0-step=4.ckpt")["state_dict"]
+    torch.testing.assert_close(read_tensors(RETURNED_WEIGHTS), dict(last), atol=0, rtol=0)
+
+
+def test_long_second_stage_on_several_devices_is_refused(project):
+    again = "pl.Trainer(max_epochs=1, devices=4, logger=False).fit(model, data)"
+    code, output = Job(project, script(after_fit=again)).train().try_to_finish()
+    assert code == 1
+    assert_contains(output, "train.py:", "with 4 devices", "accumulate_grad_batches by 4")
 
 
 def test_failures_of_the_rest_are_reported(project):
