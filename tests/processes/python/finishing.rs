@@ -1,6 +1,7 @@
 //! Tests of `convoy finish`, which runs the code after a Trainer's call, and of what `convoy fetch`
 //! then returns.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 
@@ -67,6 +68,37 @@ fn long_run_continues_the_script_once_and_only_after_the_last_epoch() {
     assert!(job.path("data/fetched/result.txt").exists());
     assert!(!job.path("data/fetched/.convoy-finish").exists());
     assert_fetched_weights_are_the_scripts(&job, "data/fetched");
+}
+
+#[test]
+#[ignore = "needs more packages"]
+fn long_files_of_hooks_are_fetched_as_the_training_has_left_them() {
+    let hooks = "log_file = open('data/epochs.txt', 'w', buffering=1)
+    def on_train_epoch_end(self):
+        import safetensors.torch
+        epoch = self.current_epoch
+        print(epoch, file=Module.log_file)
+        Path('best').mkdir(exist_ok=True)
+        Path(f'best/{epoch - 1}.pt').unlink(missing_ok=True)
+        torch.save(epoch, f'best/{epoch}.pt')
+        safetensors.torch.save_file(self.state_dict(), 'best/weights.safetensors')
+        Path('cache').mkdir(exist_ok=True)
+        Path('cache/features').touch()";
+    let Some(job) = trainer_job(&SCRIPT.replace("# More hooks", hooks)) else {
+        return;
+    };
+    job.expect(&format!("{RUN} --no-finish"), 0, &[]);
+    job.expect("fetch train-1 --files --out data/fetched", 0, &[]);
+    let copies = job.path("data/fetched/hook-files");
+    let names_in = |folder| {
+        let entries = fs::read_dir(copies.join(folder)).unwrap();
+        BTreeSet::from_iter(entries.map(|entry| entry.unwrap().file_name()))
+    };
+    assert_eq!(names_in(""), ["best".into(), "data".into()].into());
+    let best = ["3.pt".into(), "weights.safetensors".into()];
+    assert_eq!(names_in("best"), best.into());
+    let epochs = fs::read_to_string(copies.join("data/epochs.txt")).unwrap();
+    assert!(epochs.ends_with("0\n1\n2\n3\n"), "{epochs}");
 }
 
 #[test]

@@ -79,6 +79,9 @@ __attribute__((noinline)) static void log_write(int folder, const char *path) {
     errno = saved;
 }
 
+// Sets `write_log` for this process and its later forks. `training/hook_copies.py` calls this.
+void convoy_log_writes(const char *log) { snprintf(write_log, sizeof write_log, "%s", log); }
+
 static bool is_logged(int flags) { return *write_log && !only_reads(flags) && !(flags & (O_PATH | O_DIRECTORY)); }
 
 // Marks a file as written, and adds it to the list for later workers on this node. If they read the

@@ -60,7 +60,7 @@ typedef struct {
 } Table;
 
 static Table *table;
-// The file that lists all paths that are written, or an empty string. Only `convoy finish` has one.
+// The file that lists all paths that are written, or an empty string.
 static char write_log[PATH_MAX];
 
 static const char *text(Text offset) { return (const char *)table + offset; }

@@ -189,7 +189,7 @@ impl ScriptEngine {
         world: u32,
         copy: &mut SliceCopy,
     ) -> Result<(), EngineError> {
-        self.runner.check_weights(step.0)?;
+        self.runner.prepare_checkpoint(step.0)?;
         let probe = self.checkpoint_probe(step)?;
         let tensors = self.state_tensors()?;
         if let Some(probe) = probe {

@@ -32,7 +32,7 @@ def test_weight_that_after_step_overflows_is_named_with_its_step(project):
 
 
 def test_checkpoint_with_ranks_refuses_a_frozen_weight_that_has_overflowed(project):
-    groups.Worker.check = lambda worker, steps: worker.runner.check_weights(steps)
+    groups.Worker.check = lambda worker, steps: worker.runner.prepare_checkpoint(steps)
     group = groups.Group(project.tiny(AVERAGE).set(python={"ranks": True})).train(1)
     group.workers[0].call("check", 1)
     with pytest.raises(groups.ScriptFailed, match=r"average became .* in steps 2 to 4"):
@@ -47,7 +47,7 @@ def test_moment_that_has_overflowed_fails_the_checkpoint(project):
     runner.model.rare.grad = torch.full_like(runner.model.rare, 1e30)
     runner.optimization.optimizer.step()
     with pytest.raises(ScriptError, match=r"exp_avg_sq of model\.rare became"):
-        runner.check_weights(1)
+        runner.prepare_checkpoint(1)
 
 
 OWN_TENSORS = """
@@ -71,7 +71,7 @@ OVERFLOWS = {
 
 @pytest.mark.parametrize("name", OVERFLOWS)
 def test_checkpoint_with_ranks_refuses_other_tensors_that_have_overflowed(project, name):
-    groups.Worker.check = lambda worker, steps: worker.runner.check_weights(steps)
+    groups.Worker.check = lambda worker, steps: worker.runner.prepare_checkpoint(steps)
     group = groups.Group(project.linear(OWN_TENSORS.replace("CHANGE", OVERFLOWS[name]))).train(1)
     group.workers[0].call("check", 1)
     with pytest.raises(groups.ScriptFailed, match=f"^{name}.* in step 2"):
@@ -87,7 +87,7 @@ class Overflowing(Average):
 OPTIONS["callbacks"] += [Overflowing()]
 main()"""
     project.write("lightning_trainer.py", code).set(python={"main": True, "form": "step"})
-    groups.Worker.check = lambda worker, steps: worker.runner.check_weights(steps)
+    groups.Worker.check = lambda worker, steps: worker.runner.prepare_checkpoint(steps)
     group = groups.Group(project.set(training={"global_batch": 4, "data_shards": 1})).train(1)
     group.workers[0].call("check", 1)
     with pytest.raises(groups.ScriptFailed, match=r"^`Overflowing.average\[0\]`.* step 2") as error:

@@ -21,6 +21,7 @@ REASONS = {
         "script.sources.on_import": "the module is the user's; only an edit would go unnoticed",
     },
     Code.FILE_ACCESS: {
+        "training.hook_copies.update": "the original stays, and each later step tries again",
         "training.kept_metrics.save": "the job's own record of its metrics is unaffected",
         "training.reports.save_images": ONLY_A_LOG,
         "training.reports.save_model_files": "each later evaluation tries again",

@@ -286,7 +286,7 @@ class RankRunner(TrainerLoopRunner):
         for local in self.stepped:
             self.ranks.mark_committed(local)
         self.stepped = []
-        self.save_logged_images()
+        self.save_step_files()
 
     def skip(self) -> None:
         """Discards a non-finite step, and the gradients that earlier steps have accumulated."""

@@ -89,10 +89,13 @@ class TrainerLoopRunner(Runner):
         if self.is_training and rank.index == 0 and not rank.is_shadow:
             self.images[name] = image
 
-    def save_logged_images(self) -> None:
+    def save_step_files(self) -> None:
+        """Call this once the step is committed."""
         if self.images:
             save_images(self.images, self.image_steps, self.warning_log.warn)
             self.images = {}
+        if self.hook_copies:
+            self.hook_copies.update_if_due()
 
     def sample_metrics(self) -> list[tuple[str, float]]:
         local = self.ranks.get_as_rank_zero(0)

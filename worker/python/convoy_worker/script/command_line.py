@@ -12,18 +12,23 @@ from convoy_worker.script.refusals import Refuse
 HYDRA_FOLDER = "hydra.run.dir="
 
 
-def with_hydra_folder(arguments: list[str], script: Path) -> list[str]:
-    """Redirects the output folder of a Hydra script to a temporary folder. By default, each worker
-    would create one beside the script, which would be uploaded with the next job's code, and would
-    fail in a sandbox.
+def create_hydra_folder(arguments: list[str], script: Path) -> Path | None:
+    """A temporary output folder, if the script uses Hydra. By default, each worker would create one
+    beside the script, which would become part of the next job's code, and fail in a sandbox.
     """
     if b"hydra.main" not in script.read_bytes():
-        return arguments
+        return None
     # Keep a folder that the user has chosen. Hydra's overrides may begin with "+" or "++".
     if any(word.lstrip("+").startswith(HYDRA_FOLDER) for word in arguments):
-        return arguments
+        return None
     folder = tempfile.mkdtemp(prefix="convoy-hydra-")
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    return Path(folder)
+
+
+def with_hydra_folder(arguments: list[str], folder: Path | None) -> list[str]:
+    if folder is None:
+        return arguments
     # Hydra requires its `key=value` overrides to be adjacent, so insert this one before the first.
     index = next(
         (index for index, word in enumerate(arguments) if "=" in word and not word.startswith("-")),

@@ -17,14 +17,16 @@ from pathlib import Path
 
 # Begins the target of each placeholder, to tell it from the script's own links.
 MARK = "/."
+EXEMPT_FOLDERS = [
+    Path(folder)
+    for folder in (tempfile.gettempdir(), os.path.expanduser("~/.cache"), "/dev", "/proc", "/sys")
+]
 
 
 class Overlay:
     def __init__(self, roots: list[Path], scratch: Path) -> None:
         """`scratch` may have the changes of an earlier process."""
         self.scratch = scratch
-        exempt = (tempfile.gettempdir(), os.path.expanduser("~/.cache"), "/dev", "/proc", "/sys")
-        self.exempt = [Path(folder) for folder in exempt]
         scratch.mkdir(parents=True, exist_ok=True)
         # The mirror of each root. Of nested roots, the outer one comes first and is used.
         self.mirrors: dict[Path, Path] = {}
@@ -40,16 +42,9 @@ class Overlay:
         if is_within(path, self.scratch):
             return path
         for root, mirror in self.mirrors.items():
-            if is_within(path, root) and not self.is_exempt(path, root):
+            if is_within(path, root) and not is_exempt(path, root):
                 return mirror / path.relative_to(root)
         return None
-
-    def is_exempt(self, path: Path, root: Path) -> bool:
-        """Compilers run other programs on the files in caches and temporary folders."""
-        if any(is_within(folder, root) and is_within(path, folder) for folder in self.exempt):
-            return True
-        top = "".join(path.relative_to(root).parts[:1])
-        return "cache" in top or top == ".triton"
 
     def descent(self, place: Path) -> list[Path]:
         """The folders from the mirror down to `place`, and `place` itself."""
@@ -93,6 +88,14 @@ class Overlay:
     def publish_new_entries(self) -> None:
         for root, mirror in self.mirrors.items():
             publish(mirror, root)
+
+
+def is_exempt(path: Path, root: Path) -> bool:
+    """Compilers run other programs on the files in caches and temporary folders."""
+    if any(is_within(folder, root) and is_within(path, folder) for folder in EXEMPT_FOLDERS):
+        return True
+    top = "".join(path.relative_to(root).parts[:1])
+    return "cache" in top or top == ".triton"
 
 
 def is_within(path: Path, folder: Path) -> bool:

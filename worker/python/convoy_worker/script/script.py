@@ -24,7 +24,7 @@ from convoy_worker.process.needed_keys import need
 from convoy_worker.process.warning_log import WarningLog
 from convoy_worker.script.arguments import Arguments
 from convoy_worker.script.batch_changes import BatchChanges
-from convoy_worker.script.command_line import CommandLine, with_hydra_folder
+from convoy_worker.script.command_line import CommandLine, create_hydra_folder, with_hydra_folder
 from convoy_worker.script.contract import (
     CONTRACT,
     DECODE_FUNCTIONS,
@@ -114,7 +114,8 @@ class Script(Hooks):
         Job.is_main = self.is_main
         # Whether each rank runs the loop of a Trainer.
         self.runs_trainer_loop = self.is_main
-        arguments = with_hydra_folder(self.arguments, path) if self.is_main else self.arguments
+        self.hydra_folder = create_hydra_folder(self.arguments, path) if self.is_main else None
+        arguments = with_hydra_folder(self.arguments, self.hydra_folder)
         self.command_line = CommandLine([str(path), *arguments])
         # `trainer_call` is the intercepted call that starts a Trainer, if the import made one.
         self.module, self.trainer_call = import_script(

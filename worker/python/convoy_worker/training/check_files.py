@@ -1,4 +1,6 @@
-"""The part of a `Runner` that tells `script.hook_files` which files and computations to cover."""
+"""The part of a `Runner` that tells `script.hook_files` and `hook_copies` which files and
+computations to cover.
+"""
 
 import contextlib
 import sys
@@ -12,6 +14,7 @@ from convoy_worker.process import pins
 from convoy_worker.script import hook_files
 from convoy_worker.script.script import Script
 from convoy_worker.training import reports
+from convoy_worker.training.hook_copies import HookCopies
 
 
 class CheckFiles:
@@ -19,10 +22,13 @@ class CheckFiles:
     # Set during an evaluation before the first step, which only checks the script. Its batches and
     # its summary share this scratch folder.
     evaluation_scratch: "tempfile.TemporaryDirectory[str] | None" = None
+    # Set only in a job's worker that runs a Trainer.
+    hook_copies: HookCopies | None = None
 
-    def note_command(self) -> None:
+    def note_command(self, spec: dict[str, Any]) -> None:
         """Call this before the script gets its own `sys.argv`."""
         self.command = "".join(sys.argv[2:3])
+        self.tensorboard_root: str | None = spec.get("logging", {}).get("tensorboard")
 
     def cover_hook_files(self) -> None:
         """Call this once the script has its data, so that its downloads stay."""
@@ -33,15 +39,36 @@ class CheckFiles:
         convoy_native.wait_until_worker()
         trainer = call.trainer
         output = trainer.default_root_dir if call.is_lightning else trainer.args.output_dir
-        roots = [Path(root) for root in (Path.cwd(), pins.ORIGINAL, pins.COPY, output) if root]
-        if call.is_lightning:
-            roots += self.logger_folders(trainer.loggers)
+        others = [output, *self.logger_folders(trainer.loggers)] if call.is_lightning else [output]
+        targets = self.name_folders([Path(folder).absolute() for folder in others if folder])
+        roots = list(targets)
         if self.command not in ("check", "replay"):
             hook_files.cover([*roots, reports.OUTPUT_FOLDER])
+            # Only a worker with pinned code has the library that logs writes.
+            if pins.COPY:
+                self.hook_copies = HookCopies(targets, self.own_folders(), self.script.warn)
             return
         # These commands have a temporary output folder, which both processes of a trial share.
         hook_files.cover(roots)
         hook_files.discard_until_exit(reports.OUTPUT_FOLDER.absolute() / ".scratch")
+
+    def name_folders(self, others: list[Path]) -> dict[Path, Path]:
+        """The folders in which hooks write, with the names of their copies. `others` are absolute,
+        and keep their whole path unless they are in the project.
+        """
+        names = {Path(folder): Path() for folder in (pins.ORIGINAL, pins.COPY) if folder}
+        if self.script.hydra_folder:
+            names[self.script.hydra_folder] = Path("hydra")
+        names.setdefault(Path.cwd(), Path())
+        for folder in others:
+            names.setdefault(folder, folder.resolve().relative_to(folder.anchor))
+        return names
+
+    def own_folders(self) -> list[Path]:
+        output = reports.OUTPUT_FOLDER
+        if self.tensorboard_root is None:
+            return [output]
+        return [output, Path(self.tensorboard_root, output.name)]
 
     def logger_folders(self, loggers: list[Any]) -> list[Path]:
         names = [logger.save_dir for logger in loggers]

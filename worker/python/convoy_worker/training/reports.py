@@ -2,8 +2,9 @@
 model, in the job's output folder. See `common/src/output_files.rs` for that folder's layout.
 """
 
+import contextlib
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -87,13 +88,19 @@ def image_path(name: str, steps: int) -> Path:
 
 
 def write_whole(path: Path, content: bytes) -> None:
-    """Writes the file atomically, so that no reader sees only a part of it."""
+    with replacing_file(path) as temporary:
+        temporary.write_bytes(content)
+
+
+@contextlib.contextmanager
+def replacing_file(path: Path) -> Iterator[Path]:
+    """Yields a temporary file that then replaces `path`, so that no reader sees only a part."""
     path.parent.mkdir(parents=True, exist_ok=True)
     # Use a unique temporary name, because a worker that was evicted from the job may still be
-    # writing the same image.
+    # writing the same file.
     temporary = path.with_name(f".{os.urandom(8).hex()}.convoy.tmp")
     try:
-        temporary.write_bytes(content)
+        yield temporary
         temporary.replace(path)
     finally:
         temporary.unlink(missing_ok=True)

@@ -68,7 +68,7 @@ class Runner(CheckFiles, BatchLoading, ABC):
         """Imports the script. `classes` (the number of classes) is given only if the data comes
         from Convoy's own readers. Call `open_data` next.
         """
-        self.note_command()
+        self.note_command(spec)
         self.python = spec["python"]
         self.training = spec["training"]
         self.data_shards = self.training["data_shards"] = data_shards
@@ -271,8 +271,10 @@ class Runner(CheckFiles, BatchLoading, ABC):
     def weight_bytes(self) -> int:
         return sum(tensor.nbytes for tensor in self.model_tensors().values())
 
-    def check_weights(self, steps: int) -> None:
-        """Raises if the state has become NaN or infinite. Runs before each checkpoint."""
+    def prepare_checkpoint(self, steps: int) -> None:
+        """Runs before each checkpoint. Raises if the state has become NaN or infinite."""
+        if self.hook_copies:
+            self.hook_copies.update()
         self.finite_state.weights.check(self.model_tensors(), steps)
         is_accepted = "not_finite_state" in self.refusals.accepted
         own = {} if is_accepted else self.own_tensors(is_new=False)

@@ -181,7 +181,7 @@ methods! {
         // State.
         fn state_tensors(engine: String) -> Tensors;
         fn digest_state(tensors: &Tensors) -> String;
-        fn check_weights(steps: u64);
+        fn prepare_checkpoint(steps: u64);
         fn load_state(tensors: &Tensors, is_fork: bool) -> String;
         fn roll_back();
 
