@@ -8,7 +8,7 @@ use convoy_cli::Interrupt;
 use convoy_cli::display::{LinePrinter, Screen};
 use convoy_cli::formatting::printable;
 use convoy_client::{JobsClient, LogFrom};
-use convoy_common::diagnostic::{Code, Diagnostic};
+use convoy_common::diagnostic::Diagnostic;
 use convoy_common::ids::{Incarnation, JobId, WorkerId, WorkerRef};
 use convoy_common::spec::JobSpec;
 use convoy_proto::v1;
@@ -17,10 +17,8 @@ use tokio::time::{sleep, timeout};
 use super::follow::JobFollower;
 use super::run_result::RunResult;
 
-/// Precedes each warning; see `worker/python/convoy_worker/process/warning_log.py`.
+/// Precedes the JSON of each warning; see `worker/python/convoy_worker/process/warning_log.py`.
 const MARKER: &str = "script warning: ";
-/// Precedes each of a warning's hints, on the same line.
-const HINT_MARKER: &str = "; hint: ";
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Limits a read, so that a lost node does not delay the end of the run.
@@ -140,37 +138,39 @@ impl ScriptWarnings {
     }
 
     fn show(&mut self, text: &str) {
-        for (_, warning) in text.lines().filter_map(|line| line.split_once(MARKER)) {
-            if self.shown.len() < MAX_WARNINGS && self.shown.insert(warning.to_owned()) {
-                self.printer
-                    .print_line(&parse(&printable(warning)).render());
+        for warning in text.lines().filter_map(read_warning) {
+            let rendered = warning.render();
+            if self.shown.len() < MAX_WARNINGS && self.shown.insert(rendered.clone()) {
+                self.printer.print_line(&rendered);
             }
         }
     }
 }
 
-/// Reads `HEADLINE [CODE]; hint: HINT; hint: HINT`.
-fn parse(line: &str) -> Diagnostic {
-    let mut parts = line.split(HINT_MARKER);
-    let first = parts.next().unwrap_or_default();
-    let coded = first
-        .strip_suffix(']')
-        .and_then(|text| text.rsplit_once(" ["));
-    let (headline, code) = coded.unwrap_or((first, ""));
-    Diagnostic::warning(Code::parse(code), headline).hints(parts)
+/// The script may have written the line itself, so its texts must not control the terminal.
+fn read_warning(line: &str) -> Option<Diagnostic> {
+    let (_, json) = line.split_once(MARKER)?;
+    let logged: Diagnostic = serde_json::from_str(json).ok()?;
+    let mut warning = Diagnostic::warning(logged.code, printable(&logged.headline));
+    warning.causes = Vec::from_iter(logged.causes.iter().map(|cause| printable(cause)));
+    Some(warning.hints(logged.hints.iter().map(|hint| printable(hint))))
 }
 
 #[cfg(test)]
 mod tests {
+    use convoy_common::diagnostic::Code;
+
     use super::*;
 
     #[test]
-    fn logged_warning_keeps_its_code_and_hints() {
-        assert_eq!(
-            parse("x [0] changed [unsaved-state]; hint: save it; or not; hint: drop it"),
-            Diagnostic::warning(Code::UNSAVED_STATE, "x [0] changed")
-                .hints(["save it; or not", "drop it"])
-        );
-        assert_eq!(parse("text"), Diagnostic::warning(Code::OTHER, "text"));
+    fn logged_warning_keeps_its_code_and_hints_but_no_escape_sequence() {
+        let warning = |headline| Diagnostic::warning(Code::UNSAVED_STATE, headline).hint("save it");
+        let read = |headline| {
+            let json = serde_json::to_string(&warning(headline)).unwrap();
+            read_warning(&format!("WARN {MARKER}{json}")).unwrap()
+        };
+        assert_eq!(read("x [0]; hint: y"), warning("x [0]; hint: y"));
+        assert!(!read("\x1b[2J").headline.contains('\x1b'));
+        assert_eq!(read_warning(&format!("{MARKER}text")), None);
     }
 }

@@ -7,10 +7,9 @@ from typing import Protocol
 
 from convoy_worker.process.errors import Code, ConvoyError
 
-# `convoy run` shows the log lines that contain this marker, and finds their code and their hints;
-# see `cli/launch/src/run/script_warnings.rs`.
+# `convoy run` shows the warnings whose JSON follows this in the log; see
+# `cli/launch/src/run/script_warnings.rs`.
 MARKER = "script warning: "
-HINT_MARKER = "; hint: "
 
 
 class Warn(Protocol):
@@ -32,7 +31,7 @@ class WarningLog:
 
     def add(self, problem: ConvoyError) -> None:
         """Records `problem` as a warning. A forked loader prints it, since its log is a copy."""
-        line = log_line(problem)
+        line = MARKER + problem.diagnostic_json(is_warning=True)
         if line not in self.warnings and os.getpid() != self.worker_pid:
             os.write(2, f"{line}\n".encode(errors="replace"))
         self.warnings.setdefault(line, problem)
@@ -46,9 +45,3 @@ class WarningLog:
         new = list(self.warnings)[self.logged :]
         self.logged += len(new)
         return new
-
-
-def log_line(problem: ConvoyError) -> str:
-    summary = ": ".join([problem.headline, *problem.causes])
-    line = HINT_MARKER.join([f"{summary} [{problem.code.value}]", *problem.hints])
-    return MARKER + line.replace("\n", ". ")
