@@ -132,6 +132,11 @@ def write(project, code, shards=1, accumulation=1, **training):
     return project.set(python={"main": True}, training={"short_last_batch": True} | training)
 
 
+def test_long_manual_optimization_without_zero_grad_is_refused(project):
+    code = MANUAL.replace("        optimizer.zero_grad()\n", "")
+    assert "uncleared_gradients" in Group(write(project, code, shards=2)).train(2).refusal()
+
+
 def run_own_trainer():
     script = Path("train.py").read_text().removesuffix("main()\n")
     Path("data/plain.py").write_text(f"{script}{RECORDER}main()\n")

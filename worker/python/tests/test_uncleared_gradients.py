@@ -40,6 +40,8 @@ CLEARING_LOOPS = {
     if step % 2 == 1: optimizer.step()""",
     "after an unrelated backward pass": """backward(model); optimizer.zero_grad(False)
     loss = backward(model); optimizer.step()""",
+    "in a closure after a backward pass": """backward(model)
+    loss = optimizer.step(lambda: optimizer.zero_grad() or backward(model))""",
     "once for two updates": """optimizer.zero_grad()
     for _ in range(2): loss = backward(model); optimizer.step()""",
 }

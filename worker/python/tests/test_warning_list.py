@@ -80,7 +80,7 @@ REASONS = {
     # These have no code, or pass on one that is chosen elsewhere.
     None: {
         "finishing.prepare_process": "it prints the warnings of `World`",
-        "finishing.train": "the later call trains as it does without Convoy",
+        "finishing.train_again": "the later call trains as it does without Convoy",
         "frameworks.hugging_face.finishing.warn_of_lost_best": "the spec asks to keep no such step",
         "frameworks.job_result.restore_files": "it says under which name a file has been kept",
         "frameworks.lightning.finishing.check_first_rate": "the weights are those of the job",

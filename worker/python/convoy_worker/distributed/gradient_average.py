@@ -320,7 +320,7 @@ def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
             # unused values, so remove their marks.
             for optimizer in rank.updated:
                 unmark_cleared(optimizer)
-            rank.clearing_check.review()
+            stack.enter_context(rank.clearing_check.around_backward())
             losses = [loss for loss in tree_leaves(tensors) if isinstance(loss, Tensor)]
             for loss in losses:
                 distort(loss)
@@ -334,4 +334,3 @@ def backward(tensors: Any, *arguments: Any, **options: Any) -> None:
             rank.backward_depth -= 1
         if is_outermost:
             finish_averages(rank)
-            rank.clearing_check.watch()

@@ -137,10 +137,10 @@ class Rank:
                 "make the same calls on all ranks",
             )
 
-    def begin_step(self, ends_pass: bool) -> None:
+    def begin_step(self, step: int, ends_pass: bool) -> None:
         self.updated = []
         self.ends_pass = ends_pass
-        self.clearing_check.watch()
+        self.clearing_check.begin_step(step)
 
     def note_learning_rate(self, optimizer: Any) -> None:
         if self.learning_rate is None:

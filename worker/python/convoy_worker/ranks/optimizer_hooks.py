@@ -15,7 +15,7 @@ from convoy_worker.ranks.trainer_loop import TrainerLoopRunner
 
 
 def install(runner: TrainerLoopRunner) -> None:
-    def before_update(optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
+    def before_update(optimizer: Any, *_: Any) -> None:
         rank = Rank.current
         rank.note_learning_rate(optimizer)
         # Moments before an optimizer's first update in a step come from an earlier step.
@@ -28,9 +28,11 @@ def install(runner: TrainerLoopRunner) -> None:
                 "in checkpoints",
                 "add it to the dict that setup() returns",
             )
-        # A closure clears the gradients only after this hook. The first argument is the optimizer.
-        has_closure = any(map(callable, [*arguments[1:], *options.values()]))
-        if rank.clearing_check.lacks_dropped_gradients(optimizer) and not has_closure:
+        rank.clearing_check.before_update(optimizer)
+
+    def check_clearing(optimizer: Any, *_: Any) -> None:
+        rank = Rank.current
+        if rank.clearing_check.has_failed:
             line = calling_line(runner.script.path)
             runner.script.refuse_unless_accepted(
                 "uncleared_gradients",
@@ -38,17 +40,17 @@ def install(runner: TrainerLoopRunner) -> None:
                 "previous update again, but Convoy clears them after each step",
                 "call the optimizer's zero_grad() between its updates",
             )
+        # The check can't follow a hook that updates and clears during the backward pass.
+        if rank.is_in_step and rank.backward_depth == 0:
+            rank.clearing_check.after_update(optimizer)
 
     register_optimizer_step_pre_hook(before_update)
     register_optimizer_step_pre_hook(profiler.label_closure)
     register_optimizer_step_post_hook(after_update)
+    register_optimizer_step_post_hook(check_clearing)
 
 
 def after_update(optimizer: Any, *_: Any) -> None:
     pending_gradients.mark_as_used(optimizer)
-    rank = Rank.current
-    if rank.is_in_step and optimizer not in rank.updated:
-        rank.updated.append(optimizer)
-    # The check can't follow a hook that updates and clears during the backward pass.
-    if rank.is_in_step and rank.backward_depth == 0:
-        rank.clearing_check.begin(optimizer)
+    if Rank.current.is_in_step and optimizer not in Rank.current.updated:
+        Rank.current.updated.append(optimizer)

@@ -326,7 +326,7 @@ class RankRunner(TrainerLoopRunner):
         return results
 
     def run_step(self, work: Work, progress: RankProgress) -> StepResult:
-        work.local.rank.begin_step(self.ends_pass(progress))
+        work.local.rank.begin_step(progress.step, self.ends_pass(progress))
         work.local.seeder.seed("shard", progress.step, work.shard)
         with (
             self.noting_failure(work.shard),
@@ -354,10 +354,10 @@ class RankRunner(TrainerLoopRunner):
         rank = local.rank
         rank.trace = None
         Rank.world.globals.require_same_objects(rank.globals, local.state.root)
-        rank.clearing_check.review()
-        has_pending = pending_gradients.drop_all_but_pending(
-            local.state.named_parameters(), local.state.optimized_parameters()
-        )
+        optimized = local.state.optimized_parameters()
+        rank.clearing_check.end_step(optimized)
+        parameters = local.state.named_parameters()
+        has_pending = pending_gradients.drop_all_but_pending(parameters, optimized)
         if has_pending and PENDING_NOTE not in self.script.notes:
             self.script.notes.append(PENDING_NOTE)
         # Report a learning rate even if the step made no update.

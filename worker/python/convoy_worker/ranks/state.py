@@ -336,7 +336,7 @@ class RankState:
         for path, flags in self.flags.items():
             flags.load_changes(private["changed_flags"][path])
         pending_gradients.restore(self.named_parameters(), private["gradients"])
-        self.rank.clearing_check.restart()
+        self.rank.clearing_check.end()
         # A process that only reads the state has no averages.
         syncs = private["syncs_buffers"] if self.rank.is_trained else []
         for average, syncs_buffers in zip(self.rank.averages, syncs, strict=self.rank.is_trained):

@@ -39,8 +39,10 @@ class CheckFiles:
         convoy_native.wait_until_worker()
         trainer = call.trainer
         output = trainer.default_root_dir if call.is_lightning else trainer.args.output_dir
-        others = [output, *self.logger_folders(trainer.loggers)] if call.is_lightning else [output]
-        targets = self.name_folders([Path(folder).absolute() for folder in others if folder])
+        folders = [Path(output)] if output else []
+        if call.is_lightning:
+            folders += self.logger_folders(trainer.loggers)
+        targets = self.copy_targets([folder.absolute() for folder in folders])
         roots = list(targets)
         if self.command not in ("check", "replay"):
             hook_files.cover([*roots, reports.OUTPUT_FOLDER])
@@ -52,15 +54,16 @@ class CheckFiles:
         hook_files.cover(roots)
         hook_files.discard_until_exit(reports.OUTPUT_FOLDER.absolute() / ".scratch")
 
-    def name_folders(self, others: list[Path]) -> dict[Path, Path]:
-        """The folders in which hooks write, with the names of their copies. `others` are absolute,
-        and keep their whole path unless they are in the project.
+    def copy_targets(self, trainer_folders: list[Path]) -> dict[Path, Path]:
+        """The folders in which hooks write, with the names of their copies. `trainer_folders` are
+        absolute, and keep their whole path unless they are in the project.
         """
         names = {Path(folder): Path() for folder in (pins.ORIGINAL, pins.COPY) if folder}
         if self.script.hydra_folder:
-            names[self.script.hydra_folder] = Path("hydra")
+            # Each worker has its own, and they must not replace each other's files.
+            names[self.script.hydra_folder] = Path(self.script.hydra_folder.name)
         names.setdefault(Path.cwd(), Path())
-        for folder in others:
+        for folder in trainer_folders:
             names.setdefault(folder, folder.resolve().relative_to(folder.anchor))
         return names
 

@@ -5,11 +5,15 @@ The preloaded library logs the written paths, including those of libraries in C.
 """
 
 import contextlib
+import errno
+import glob
 import os
 import shutil
+import stat
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from convoy_worker.process.errors import Code
 from convoy_worker.process.memfd import LIBC, memfd_create
@@ -23,6 +27,13 @@ MAX_TIME_SHARE = 0.02
 # safetensors writes a file with this prefix, and renames it without libc.
 TEMPORARY_PREFIX = ".tmp"
 DESCRIPTORS = Path("/proc/self/fd")
+# This module is imported before the script.
+PROCESS_START = time.time()
+
+
+class Version(NamedTuple):
+    modified_ns: int
+    size: int
 
 
 class WriteLog:
@@ -45,10 +56,11 @@ class WriteLog:
             names = set(log.read().split(b"\0")) - {b""}
         for name in names:
             path = Path(os.path.abspath(os.fsdecode(name)))
-            if path.name.startswith(TEMPORARY_PREFIX):
-                yield from path.parent.glob("*.safetensors")
+            yield path
             # A folder is logged if it was renamed.
-            yield from path.rglob("*") if path.is_dir() else [path]
+            yield from files_below(path)
+            if path.name.startswith(TEMPORARY_PREFIX):
+                yield from map(Path, glob.glob(f"{glob.escape(str(path.parent))}/*.safetensors"))
 
 
 class HookCopies:
@@ -60,9 +72,18 @@ class HookCopies:
         self.own_folders = [Path(os.path.abspath(folder)) for folder in own_folders]
         self.warn = warn
         self.log = WriteLog()
-        # The modification time and size that each written file had when it was last copied.
-        self.versions: dict[Path, tuple[int, int] | None] = dict.fromkeys(files_being_written())
+        # The version of each written file when it was last copied.
+        self.versions: dict[Path, Version | None] = dict.fromkeys(open_logs())
+        self.follow_earlier_copies()
         self.due_time = 0.0
+
+    def follow_earlier_copies(self) -> None:
+        """A copy without an original stays, since it may have come from another node."""
+        for root, name in self.targets.items():
+            for copy in files_below(FOLDER / name):
+                path = root / copy.relative_to(FOLDER / name)
+                if os.path.isfile(path):
+                    self.versions[path] = None
 
     def update_if_due(self) -> None:
         if time.monotonic() >= self.due_time:
@@ -75,6 +96,9 @@ class HookCopies:
         for path in list(self.versions):
             try:
                 self.update_copy(path)
+            except FileNotFoundError:
+                # Another worker's hook has deleted the file meanwhile.
+                continue
             except OSError as error:
                 self.warn(
                     Code.FILE_ACCESS,
@@ -85,27 +109,24 @@ class HookCopies:
 
     def update_copy(self, path: Path) -> None:
         copy = self.copy_of(path)
-        if copy is None:
+        if copy is None or path.is_symlink() or path.is_dir():
             del self.versions[path]
-        elif not path.is_file():
+            return
+        if not path.is_file():
             copy.unlink(missing_ok=True)
             del self.versions[path]
-        else:
-            # Another worker's hook may delete the file at any time.
-            with contextlib.suppress(FileNotFoundError):
-                self.copy_if_changed(path, copy)
-
-    def copy_if_changed(self, path: Path, copy: Path) -> None:
+            return
         status = path.stat()
-        version = (status.st_mtime_ns, status.st_size)
-        if version != self.versions[path]:
-            with replacing_file(copy) as temporary:
-                shutil.copyfile(path, temporary)
+        version = Version(status.st_mtime_ns, status.st_size)
+        # A database or a mapped array is opened for writing even if it is only read.
+        is_unchanged_input = status.st_mtime < PROCESS_START and not copy.exists()
+        if version != self.versions[path] and not is_unchanged_input:
+            copy_file(path, copy, version.size)
             self.versions[path] = version
 
     def copy_of(self, path: Path) -> Path | None:
         is_own = any(is_within(path, folder) for folder in self.own_folders)
-        if is_own or "__pycache__" in path.parts or path.is_dir():
+        if is_own or "__pycache__" in path.parts:
             return None
         for root, name in self.targets.items():
             if is_within(path, root) and not is_exempt(path, root):
@@ -113,11 +134,27 @@ class HookCopies:
         return None
 
 
-def files_being_written() -> Iterator[Path]:
-    """The files that the script has opened before its training call, such as a log."""
+def copy_file(path: Path, copy: Path, size: int) -> None:
+    """Leaves at least half of the free space, which the job's checkpoints need."""
+    with replacing_file(copy) as temporary:
+        if size > shutil.disk_usage(temporary.parent).free // 2:
+            raise OSError(errno.ENOSPC, "it would take more than half of the free space")
+        shutil.copyfile(path, temporary)
+
+
+def files_below(folder: Path) -> Iterator[Path]:
+    """Follows no links, and ignores folders that vanish."""
+    if not os.path.islink(folder):
+        for parent, _, names in os.walk(folder):
+            yield from (Path(parent, name) for name in names)
+
+
+def open_logs() -> Iterator[Path]:
+    """The files that the script has opened only for writing, before its training call."""
     for link in DESCRIPTORS.iterdir():
         with contextlib.suppress(FileNotFoundError):
-            # A link has the permissions with which its file was opened. The standard streams lead
-            # to Convoy's logs.
-            if int(link.name) > 2 and link.lstat().st_mode & 0o200:
+            # A link has the permissions with which its file was opened.
+            access = link.lstat().st_mode & (stat.S_IRUSR | stat.S_IWUSR)
+            # The standard streams lead to Convoy's logs.
+            if access == stat.S_IWUSR and int(link.name) > 2:
                 yield link.readlink()

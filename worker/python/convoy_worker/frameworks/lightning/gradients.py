@@ -39,8 +39,9 @@ class Gradients:
         watch_optimizers()
 
     def average_module(self) -> None:
-        self.average.begin_pass()
-        finish_averages(Rank.current)
+        with Rank.current.clearing_check.without_placeholders():
+            self.average.begin_pass()
+            finish_averages(Rank.current)
         self.is_averaged = True
 
     def complete(self, optimizer: Any) -> None:
