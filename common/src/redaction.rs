@@ -17,8 +17,8 @@ const HIDDEN: &str = "(hidden)";
 pub const MASK: &str = "(masked)";
 /// Name suffixes that mark a variable as secret, as in `HF_TOKEN` or `PGPASSWORD`.
 const SECRET_SUFFIXES: [&str; 4] = ["TOKEN", "KEY", "SECRET", "PASSWORD"];
-/// These mark a credential only as the whole last word of a name: `DB_PASS`, but not `BYPASS`.
-const CREDENTIAL_LAST_WORDS: [&str; 9] = [
+/// These mark a secret only as the whole last word of a name, as in `DB_AUTH` but not `OAUTH`.
+const SECRET_LAST_WORDS: [&str; 9] = [
     "AUTH",
     "CREDENTIAL",
     "CREDENTIALS",
@@ -29,7 +29,6 @@ const CREDENTIAL_LAST_WORDS: [&str; 9] = [
     "PWD",
     "WEBHOOK",
 ];
-const WORD_SEPARATORS: [char; 3] = ['-', '_', '.'];
 /// Separates several paths or URLs in one value of a spec, as in WebDataset.
 pub(crate) const LIST_SEPARATOR: &str = "::";
 
@@ -67,7 +66,9 @@ pub fn redacted_spec(json: &str) -> Option<String> {
     redact_addresses(&mut sanitized);
     let variables = sanitized.get_mut("env").and_then(Value::as_object_mut);
     for (name, value) in variables.into_iter().flatten() {
-        if strip_secret_ending(&name.to_uppercase()).is_some() {
+        let name = name.to_uppercase();
+        let has_suffix = SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+        if has_suffix || SECRET_LAST_WORDS.contains(&last_word(&name)) {
             *value = HIDDEN.into();
         }
     }
@@ -75,16 +76,9 @@ pub fn redacted_spec(json: &str) -> Option<String> {
     (sanitized != original).then(|| sanitized.to_string())
 }
 
-/// If the upper-case `name` ends like that of a secret, returns what precedes that ending.
-fn strip_secret_ending(name: &str) -> Option<&str> {
-    let mut suffixes = SECRET_SUFFIXES.iter();
-    let stem = suffixes.find_map(|suffix| name.strip_suffix(suffix));
-    stem.or_else(|| strip_credential_word(name))
-}
-
-fn strip_credential_word(name: &str) -> Option<&str> {
-    let (stem, last_word) = name.rsplit_once(WORD_SEPARATORS).unwrap_or(("", name));
-    CREDENTIAL_LAST_WORDS.contains(&last_word).then_some(stem)
+fn last_word(name: &str) -> &str {
+    let mut words = name.split(['-', '_', '.']).filter(|word| !word.is_empty());
+    words.next_back().unwrap_or_default()
 }
 
 /// A spec's JSON for a bucket, from which the job can continue: all URLs are [`redacted`], and

@@ -177,8 +177,8 @@ impl ElasticJob {
         Ok(last.weights_sha256)
     }
 
-    /// Waits until agent `index` has a worker, and returns its PID. The agent's processes would not
-    /// tell, since one of them may be a standby.
+    /// Waits until agent `index` has a worker, and returns its PID. Not every child process of an
+    /// agent is a worker, since one may be a standby.
     pub(super) async fn worker_pid(&self, index: usize) -> anyhow::Result<u32> {
         let node = node_name(index);
         let goal = "an agent to start its worker";

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{MASK, WORD_SEPARATORS, has_known_token, strip_credential_word, strip_secret_ending};
+use super::{MASK, SECRET_LAST_WORDS, SECRET_SUFFIXES, has_known_token, last_word};
 
 /// The keys of a spec that hold command lines, as JSON pointers.
 const COMMAND_LINES: [&str; 3] = [
@@ -11,14 +11,15 @@ const COMMAND_LINES: [&str; 3] = [
     "/python/arguments",
 ];
 
-/// After one of these words, `token`, `key` and `pass` have their ordinary meanings, such as a word
-/// of a vocabulary or a field of a sample.
-const ORDINARY_WORDS: &str = "BACKWARD BAND BOS CAPTION CLASS CLS EOS FORWARD HIGH IMAGE INPUT \
-                              LABEL LOW MASK MAX METRIC MULTI OUTPUT PAD PER PLACEHOLDER SEP \
-                              SINGLE SORT TARGET TEXT TWO UNK";
+/// After one of these words, `token` and `key` mean a word of a vocabulary or a field of a sample.
+const ORDINARY_WORDS: &str = "BOS CAPTION CLASS CLS EOS IMAGE INPUT LABEL MASK MAX METRIC OUTPUT \
+                              PAD PLACEHOLDER SEP SORT TARGET TEXT UNK";
 
-/// After one of these words, `token` and `key` mean a credential.
-const CREDENTIAL_WORDS: &str = "ACCESS API AUTH HF HUB PRIVATE SECRET WANDB";
+/// After one of these words, `pass` means a round or a filter.
+const ORDINARY_PASSES: &str = "BACKWARD BAND FIRST FORWARD HIGH LOW MULTI PER SECOND SINGLE TWO";
+
+/// After one of these words, `token`, `key` and `pass` mean a credential.
+const CREDENTIAL_WORDS: &str = "ACCESS API AUTH DB HF HUB PRIVATE SECRET WANDB";
 
 /// Stands for the name of an argument that is secret because of its value.
 const KNOWN_TOKEN: &str = "secret";
@@ -39,7 +40,7 @@ pub fn ambiguous_arguments(json: &str) -> Vec<AmbiguousArgument> {
     let mut spec = serde_json::from_str(json).unwrap_or_default();
     let mut found = Vec::new();
     replace(&mut spec, &mut |name, value| {
-        if !is_credential_name(name) {
+        if secrecy(name) == Secrecy::Ambiguous {
             found.push(AmbiguousArgument {
                 name: name.to_owned(),
                 value: value.to_owned(),
@@ -66,12 +67,33 @@ fn replace(spec: &mut Value, mask: &mut Mask<'_>) {
     }
 }
 
-/// If `name` ends like a secret, returns the word before that ending, in upper case.
-fn qualifier(name: &str) -> Option<String> {
+/// What the name of an argument says about its value.
+#[derive(PartialEq, Eq)]
+enum Secrecy {
+    Ordinary,
+    Ambiguous,
+    Credential,
+}
+
+fn secrecy(name: &str) -> Secrecy {
     let name = name.to_uppercase();
-    let stem = strip_secret_ending(&name)?;
-    let mut words = stem.split(WORD_SEPARATORS).filter(|word| !word.is_empty());
-    Some(words.next_back().unwrap_or_default().to_owned())
+    let ending = last_word(&name);
+    let mut suffixes = SECRET_SUFFIXES.iter();
+    let (stem, ordinary_words) = match suffixes.find_map(|suffix| name.strip_suffix(suffix)) {
+        Some(stem) => (stem, ORDINARY_WORDS),
+        None if ending == "PASS" => (name.trim_end_matches(ending), ORDINARY_PASSES),
+        None if SECRET_LAST_WORDS.contains(&ending) => return Secrecy::Credential,
+        None => return Secrecy::Ordinary,
+    };
+    let qualifier = last_word(stem);
+    let is_password = name.ends_with("SECRET") || name.ends_with("PASSWORD");
+    if is_among(ordinary_words, qualifier) {
+        Secrecy::Ordinary
+    } else if is_password || is_among(CREDENTIAL_WORDS, qualifier) {
+        Secrecy::Credential
+    } else {
+        Secrecy::Ambiguous
+    }
 }
 
 fn is_among(words: &str, word: &str) -> bool {
@@ -79,15 +101,7 @@ fn is_among(words: &str, word: &str) -> bool {
 }
 
 fn is_secret_name(name: &str) -> bool {
-    qualifier(name).is_some_and(|word| !is_among(ORDINARY_WORDS, &word))
-}
-
-fn is_credential_name(name: &str) -> bool {
-    let name = name.to_uppercase();
-    name.ends_with("SECRET")
-        || name.ends_with("PASSWORD")
-        || strip_credential_word(&name).is_some()
-        || qualifier(&name).is_some_and(|word| is_among(CREDENTIAL_WORDS, &word))
+    secrecy(name) != Secrecy::Ordinary
 }
 
 /// A masked value counts too, so that a masked spec shows that it lacks one.
@@ -172,8 +186,8 @@ mod tests {
             ("--use_token|--secret|a", "--use_token|--secret|*"),
             ("--pad_token|a|label_key=b", "--pad_token|a|label_key=b"),
             (
-                "--db_pass|a|--auth=b|db.dsn=c",
-                "--db_pass|*|--auth=*|db.dsn=*",
+                "--db_pass|a|--auth=b|target.dsn=c",
+                "--db_pass|*|--auth=*|target.dsn=*",
             ),
             ("--bypass|a|--low-pass|2", "--bypass|a|--low-pass|2"),
         ] {

@@ -134,7 +134,7 @@ fn check_arguments(spec: &JobSpec) -> anyhow::Result<()> {
     );
     let error = Diagnostic::error(Code::INVALID_VALUE, headline)
         .hint("if it is a secret, pass it in [env], and read it from os.environ")
-        .hint("otherwise make its value the script's default, or give it a name that does not end in `key` or `token`");
+        .hint("otherwise make its value the script's default, or give it a name that does not end in `key`, `token` or `pass`");
     Err(error.into())
 }
 
