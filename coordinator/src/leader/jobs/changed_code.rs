@@ -32,11 +32,18 @@ pub(super) fn decide(cx: &JobContext<'_>) -> Option<Command> {
     let loaded = || job.live_workers().filter_map(|worker| class_of(&worker));
     // The code that all workers must have: that of a current member of the group, or else the job's
     // original code if a loaded worker has it, or else that of any loaded worker.
-    let reference = (job.members().find_map(|member| class_of(&member.worker)))
+    let of_member = job.members().find_map(|member| class_of(&member.worker));
+    let reference = of_member
         .or_else(|| loaded().find(|class| edited_files(own, class).is_none()))
         .or_else(|| loaded().next())?;
     if let Some(error) = edited_script_error(job, reference) {
-        return Some(cx.fail_command(error));
+        // A worker that is still loading may have the original code.
+        let has_loaded = |worker| {
+            let session = cx.sessions.worker(&worker);
+            session.is_some_and(|session| session.numerics.is_some())
+        };
+        let is_certain = of_member.is_some() || job.live_workers().all(has_loaded);
+        return is_certain.then(|| cx.fail_command(error));
     }
     let rejection = job.live_workers().find_map(|worker| {
         // A worker that has already trained is never rejected.
