@@ -74,7 +74,8 @@ __attribute__((noinline)) static void log_write(int folder, const char *path) {
     char whole[PATH_MAX] = "";
     bool is_located = path[0] == '/' || locate(folder, whole);
     if (is_located && strlen(whole) + strlen(path) + 2 <= PATH_MAX) {
-        append_path(write_log, strcat(strcat(whole, "/"), path));
+        if (path[0] != '/') strcat(whole, "/");
+        append_path(write_log, strcat(whole, path));
     }
     errno = saved;
 }
