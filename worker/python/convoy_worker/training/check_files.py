@@ -58,7 +58,8 @@ class CheckFiles:
         """The folders in which hooks write, with the names of their copies. `trainer_folders` are
         absolute, and keep their whole path unless they are in the project.
         """
-        names = {Path(folder): Path() for folder in (pins.ORIGINAL, pins.COPY) if folder}
+        # The pinned copy comes first, since it may be inside the original.
+        names = {Path(folder): Path() for folder in (pins.COPY, pins.ORIGINAL) if folder}
         if self.script.hydra_folder:
             # Each worker has its own, and they must not replace each other's files.
             names[self.script.hydra_folder] = Path(self.script.hydra_folder.name)

@@ -11,9 +11,8 @@ import os
 import shutil
 import stat
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 from convoy_worker.process.errors import Code
 from convoy_worker.process.memfd import LIBC, memfd_create
@@ -29,11 +28,6 @@ TEMPORARY_PREFIX = ".tmp"
 DESCRIPTORS = Path("/proc/self/fd")
 # This module is imported before the script.
 PROCESS_START = time.time()
-
-
-class Version(NamedTuple):
-    modified_ns: int
-    size: int
 
 
 class WriteLog:
@@ -72,18 +66,27 @@ class HookCopies:
         self.own_folders = [Path(os.path.abspath(folder)) for folder in own_folders]
         self.warn = warn
         self.log = WriteLog()
-        # The version of each written file when it was last copied.
-        self.versions: dict[Path, Version | None] = dict.fromkeys(open_logs())
-        self.follow_earlier_copies()
+        # The written file that each copy follows.
+        self.originals: dict[Path, Path] = {}
+        self.follow(open_logs())
+        self.follow(self.copied_files())
         self.due_time = 0.0
 
-    def follow_earlier_copies(self) -> None:
-        """A copy without an original stays, since it may have come from another node."""
+    def follow(self, paths: Iterable[Path]) -> None:
+        for path in paths:
+            copy = self.copy_of(path)
+            if copy and not (os.path.islink(path) or os.path.isdir(path)):
+                self.originals.setdefault(copy, path)
+
+    def copied_files(self) -> Iterator[Path]:
+        """This worker's hooks may delete what another has written. A copy without an original
+        stays, since it may have come from another node.
+        """
         for root, name in self.targets.items():
             for copy in files_below(FOLDER / name):
                 path = root / copy.relative_to(FOLDER / name)
                 if os.path.isfile(path):
-                    self.versions[path] = None
+                    yield path
 
     def update_if_due(self) -> None:
         if time.monotonic() >= self.due_time:
@@ -91,11 +94,15 @@ class HookCopies:
 
     def update(self) -> None:
         start = time.monotonic()
-        for path in self.log.take_paths():
-            self.versions.setdefault(path, None)
-        for path in list(self.versions):
+        self.follow(self.log.take_paths())
+        self.follow(self.copied_files())
+        for copy, path in list(self.originals.items()):
             try:
-                self.update_copy(path)
+                if path.is_file():
+                    update_copy(path, copy)
+                else:
+                    copy.unlink(missing_ok=True)
+                    del self.originals[copy]
             except FileNotFoundError:
                 # Another worker's hook has deleted the file meanwhile.
                 continue
@@ -107,23 +114,6 @@ class HookCopies:
                 )
         self.due_time = start + (time.monotonic() - start) / MAX_TIME_SHARE
 
-    def update_copy(self, path: Path) -> None:
-        copy = self.copy_of(path)
-        if copy is None or path.is_symlink() or path.is_dir():
-            del self.versions[path]
-            return
-        if not path.is_file():
-            copy.unlink(missing_ok=True)
-            del self.versions[path]
-            return
-        status = path.stat()
-        version = Version(status.st_mtime_ns, status.st_size)
-        # A database or a mapped array is opened for writing even if it is only read.
-        is_unchanged_input = status.st_mtime < PROCESS_START and not copy.exists()
-        if version != self.versions[path] and not is_unchanged_input:
-            copy_file(path, copy, version.size)
-            self.versions[path] = version
-
     def copy_of(self, path: Path) -> Path | None:
         is_own = any(is_within(path, folder) for folder in self.own_folders)
         if is_own or "__pycache__" in path.parts:
@@ -134,12 +124,22 @@ class HookCopies:
         return None
 
 
-def copy_file(path: Path, copy: Path, size: int) -> None:
-    """Leaves at least half of the free space, which the job's checkpoints need."""
+def update_copy(path: Path, copy: Path) -> None:
+    """A copy gets its original's time, so the workers of a node don't repeat each other's work."""
+    status = path.stat()
+    # This is an earlier job's file, or an input such as a database, which is opened for writing.
+    if status.st_mtime < PROCESS_START:
+        return
+    if copy.exists():
+        copied = copy.stat()
+        if (copied.st_mtime_ns, copied.st_size) == (status.st_mtime_ns, status.st_size):
+            return
     with replacing_file(copy) as temporary:
-        if size > shutil.disk_usage(temporary.parent).free // 2:
+        # The job's checkpoints need the rest.
+        if status.st_size > shutil.disk_usage(temporary.parent).free // 2:
             raise OSError(errno.ENOSPC, "it would take more than half of the free space")
         shutil.copyfile(path, temporary)
+        os.utime(temporary, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
 def files_below(folder: Path) -> Iterator[Path]:
