@@ -17,16 +17,13 @@ from pathlib import Path
 
 # Begins the target of each placeholder, to tell it from the script's own links.
 MARK = "/."
-EXEMPT_FOLDERS = [
-    Path(folder)
-    for folder in (tempfile.gettempdir(), os.path.expanduser("~/.cache"), "/dev", "/proc", "/sys")
-]
 
 
 class Overlay:
     def __init__(self, roots: list[Path], scratch: Path) -> None:
         """`scratch` may have the changes of an earlier process."""
         self.scratch = scratch
+        self.exempt = exempt_folders()
         scratch.mkdir(parents=True, exist_ok=True)
         # The mirror of each root. Of nested roots, the outer one comes first and is used.
         self.mirrors: dict[Path, Path] = {}
@@ -42,7 +39,7 @@ class Overlay:
         if is_within(path, self.scratch):
             return path
         for root, mirror in self.mirrors.items():
-            if is_within(path, root) and not is_exempt(path, root):
+            if is_within(path, root) and not is_exempt(path, root, self.exempt):
                 return mirror / path.relative_to(root)
         return None
 
@@ -90,9 +87,15 @@ class Overlay:
             publish(mirror, root)
 
 
-def is_exempt(path: Path, root: Path) -> bool:
+def exempt_folders() -> list[Path]:
+    """Not a constant, since the script may set TMPDIR, and `gettempdir` keeps its first result."""
+    folders = (tempfile.gettempdir(), os.path.expanduser("~/.cache"), "/dev", "/proc", "/sys")
+    return [Path(folder) for folder in folders]
+
+
+def is_exempt(path: Path, root: Path, exempt: list[Path]) -> bool:
     """Compilers run other programs on the files in caches and temporary folders."""
-    if any(is_within(folder, root) and is_within(path, folder) for folder in EXEMPT_FOLDERS):
+    if any(is_within(folder, root) and is_within(path, folder) for folder in exempt):
         return True
     top = "".join(path.relative_to(root).parts[:1])
     return "cache" in top or top == ".triton"

@@ -17,7 +17,7 @@ from pathlib import Path
 from convoy_worker.process.errors import Code
 from convoy_worker.process.memfd import LIBC, memfd_create
 from convoy_worker.process.warning_log import Warn
-from convoy_worker.script.overlay import is_exempt, is_within
+from convoy_worker.script.overlay import exempt_folders, is_exempt, is_within
 from convoy_worker.training.reports import OUTPUT_FOLDER, replacing_file
 
 FOLDER = OUTPUT_FOLDER.absolute() / "hook-files"
@@ -64,6 +64,7 @@ class HookCopies:
         """
         self.targets = {Path(os.path.abspath(root)): name for root, name in targets.items()}
         self.own_folders = [Path(os.path.abspath(folder)) for folder in own_folders]
+        self.exempt = exempt_folders()
         self.warn = warn
         self.log = WriteLog()
         # The written file that each copy follows.
@@ -119,7 +120,7 @@ class HookCopies:
         if is_own or "__pycache__" in path.parts:
             return None
         for root, name in self.targets.items():
-            if is_within(path, root) and not is_exempt(path, root):
+            if is_within(path, root) and not is_exempt(path, root, self.exempt):
                 return FOLDER / name / path.relative_to(root)
         return None
 
